@@ -176,6 +176,12 @@ pub struct UsageGap {
     /// The peer's gossip address, if it is about one.
     pub member: Option<String>,
     pub message: String,
+    /// The start of the time whose hits may be missing, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<String>,
+    /// The end of that time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<String>,
 }
 
 /// Why a page of usage may be incomplete.
@@ -196,6 +202,8 @@ pub enum GapReason {
     Reset,
     /// Counts may have been lost in a restart, for lack of a good state file.
     NoState,
+    /// A member ended without saving its latest hits or handing them over.
+    Crash,
     /// Keys that have left the lookup, or their earlier counters, cannot all be found.
     FormerKeys,
     /// A peer has another version of the list.

@@ -45,7 +45,7 @@ use period::{Period, SECOND_NS};
 
 const USAGE: &str = "GET /usage?rule=NAME&entry=KEY=VALUE for one key, or ?lookup=NAME for all of \
                      its keys, with &rule=NAME, &domain=D, &period=previous, &offset=N, \
-                     &format=csv";
+                     &format=csv, &allow_gaps=true";
 
 /// Whether a rule's limit comes from a derived attribute whose input is not among the `given`
 /// entries. The key's limit is then unknown, and the page shows none.
@@ -261,7 +261,15 @@ pub(crate) fn page(
     reader: Reader,
 ) -> Result<Response, Response> {
     let known = [
-        "rule", "limiter", "domain", "entry", "lookup", "period", "offset", "format",
+        "rule",
+        "limiter",
+        "domain",
+        "entry",
+        "lookup",
+        "period",
+        "offset",
+        "format",
+        "allow_gaps",
     ];
     let query = Query::parse(request, &known, USAGE)?;
     let accepts_csv = request
@@ -272,6 +280,11 @@ pub(crate) fn page(
         None => accepts_csv,
         Some(format @ ("csv" | "json")) => format == "csv",
         Some(_) => return Err(query.error("format is json or csv")),
+    };
+    let allows_gaps = match query.one("allow_gaps")? {
+        None | Some("false") => false,
+        Some("true") => true,
+        Some(_) => return Err(query.error("allow_gaps is true or false")),
     };
     let meters = Meters {
         period: Period::parse(&query)?,
@@ -297,9 +310,12 @@ pub(crate) fn page(
     }
     // One key's current usage is no basis for an invoice, so it is given even with gaps.
     let is_export = page.lookup.is_some() || meters.period == Period::Previous;
-    if is_export && !page.complete {
+    if is_export && !page.complete && !allows_gaps {
         let gaps = Vec::from_iter(page.missing.iter().map(|gap| &*gap.message)).join("; ");
-        let error = format!("the usage is incomplete, which CSV cannot say: {gaps}");
+        let error = format!(
+            "the usage is incomplete, which CSV cannot say: {gaps}. To get it all the same, add \
+             allow_gaps=true"
+        );
         return Err(Response::error(503, error));
     }
     Ok(body.into_response(&page))

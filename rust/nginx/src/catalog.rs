@@ -341,6 +341,9 @@ impl Settings {
         let (zone_bytes, rules) = catalog.capacity_specs();
         let cells = self.explicit_max_cells();
         gabion::driver::size_tunables(&mut self.tunables, zone_bytes, &rules, cells);
+        if self.bind.is_none() {
+            self.tunables.size_for_lone_member();
+        }
     }
 }
 

@@ -147,6 +147,8 @@ pub struct Settings {
     pub(crate) defines_remote_address: bool,
     /// Which variables and keys may hold a client address that a proxy has forwarded.
     pub(crate) addresses: Addresses,
+    /// The state file, unless `gabion_state_file` is given.
+    pub(crate) default_state_file: Option<StateFile>,
     /// `gabion_state_file`, which keeps the counts across restarts, and how often it is saved.
     state_path: Option<PathBuf>,
     state_interval_ns: Option<u64>,
@@ -201,6 +203,7 @@ impl Default for Settings {
             formatter: Formatter::new(true),
             defines_remote_address: false,
             addresses: Addresses::default(),
+            default_state_file: None,
             state_path: None,
             state_interval_ns: None,
             events: events::Directives::default(),
@@ -502,8 +505,8 @@ impl Settings {
     pub fn finish(&mut self) -> Result<(), ConfError> {
         self.check_zones()?;
         self.events.check()?;
-        if self.state_interval_ns.is_some() && !self.seen.contains("gabion_state_file") {
-            let notice = "gabion_state_interval has no effect without gabion_state_file";
+        if self.state_interval_ns.is_some() && self.state_file().is_none() {
+            let notice = "gabion_state_interval has no effect with gabion_state_file off";
             self.notices.push(notice.to_owned());
         }
         self.notices
@@ -541,18 +544,20 @@ impl Settings {
         explicit.then_some(self.tunables.max_cells)
     }
 
-    /// `gabion_state_file` with its interval.
+    /// `gabion_state_file` or its default, with its interval.
     pub fn state_file(&self) -> Option<StateFile> {
-        Some(StateFile::new(
-            self.state_path.as_ref()?,
-            self.state_interval_ns,
-        ))
+        let file = if self.seen.contains("gabion_state_file") {
+            StateFile::new(self.state_path.as_ref()?, None)
+        } else {
+            self.default_state_file.clone()?
+        };
+        Some(file.with_interval(self.state_interval_ns))
     }
 
     /// Whether one worker must run the driver, the library's background thread: for gossip, the
     /// state file or exact rules.
     pub fn needs_driver(&self) -> bool {
-        self.bind.is_some() || self.state_path.is_some() || self.exact.is_asking()
+        self.bind.is_some() || self.state_file().is_some() || self.exact.is_asking()
     }
 
     /// Whether the shared memory for denied keys is needed. The admin API, gossip and bans read

@@ -5,9 +5,9 @@
 //! restart. `gossip` calls `persistence` for each new driver. The status of loading and saving is
 //! in shared memory, so that every worker can wait for the load and report the last save.
 //!
-//! The driver restarts with every reload, and would forget its peers' counts. So without
-//! `gabion_state_file`, the same format is written to an anonymous file in memory, which the next
-//! driver reads.
+//! The driver restarts with every reload, and would forget its peers' counts. So if the state
+//! file is off or cannot be saved, the same format is written to an anonymous file in memory, which
+//! the next driver reads.
 
 use std::sync::{Arc, OnceLock};
 
@@ -66,7 +66,13 @@ pub(crate) fn persistence<M: Mem + Send + Sync + 'static>(
     // A standalone driver opens no socket.
     let standalone = settings.bind.is_none();
     let mut persistence = match (settings.state_file(), IN_MEMORY.get()) {
-        (Some(file), _) => Persistence::new(file, secret.clone(), status(lead), standalone),
+        (Some(file), in_memory) => {
+            let mut on_disk = Persistence::new(file, secret.clone(), status(lead), standalone);
+            if let Some(in_memory) = in_memory {
+                on_disk.fall_back_on(in_memory);
+            }
+            on_disk
+        }
         // Without gossip there are no peers' counts to pass on, so this driver gets a file of its
         // own.
         (None, _) if standalone => Persistence::in_memory(secret.clone())?,

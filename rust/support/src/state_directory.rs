@@ -11,9 +11,13 @@ use std::path::{Path, PathBuf};
 /// Where the Filesystem Hierarchy Standard puts the state of a system service.
 const SYSTEM: &str = "/var/lib/gabion";
 
+/// The variable through which nginx passes its directory to a new master, in a binary upgrade. It
+/// does not pass on `STATE_DIRECTORY`, which its workers would get too, and take for their own.
+pub const INHERITED: &str = "GABION_INHERITED_STATE_DIRECTORY";
+
 /// The directory that the service manager provides, as systemd does for `StateDirectory=`.
 pub fn provided() -> Option<PathBuf> {
-    first_of(env::var_os("STATE_DIRECTORY"))
+    first_of(env::var_os("STATE_DIRECTORY")).or_else(|| env::var_os(INHERITED).map(PathBuf::from))
 }
 
 fn first_of(directories: Option<OsString>) -> Option<PathBuf> {

@@ -109,6 +109,8 @@ impl Gaps {
             reason,
             member: member.map(str::to_owned),
             message,
+            from: None,
+            until: None,
         });
     }
 
@@ -120,6 +122,8 @@ impl Gaps {
             reason,
             member: None,
             message: format!("{cause}, so hits between {from} and {until} may be missing"),
+            from: Some(from),
+            until: Some(until),
         });
     }
 
@@ -215,7 +219,7 @@ impl Gaps {
             }
             Lapse::Crash => {
                 let cause = "a member crashed, or was cut off and has not returned";
-                self.add_time(GapReason::NoState, cause, time);
+                self.add_time(GapReason::Crash, cause, time);
             }
             Lapse::WithoutList(lookup) => {
                 let cause = format!(

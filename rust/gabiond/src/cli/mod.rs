@@ -222,6 +222,7 @@ fn load(
     let none = Process::default();
     let process = process.unwrap_or(&none);
     process.apply(&mut variables);
+    variables.keep_state_by_default(file);
     // `--reference` alone has no file that could state the port.
     let is_unstated = file.is_none() && !variables.has("GABION_ENVOY_BIND");
     let has_default_port = is_unstated && purpose != Purpose::Inspect;

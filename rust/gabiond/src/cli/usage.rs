@@ -53,6 +53,9 @@ pub(super) struct Usage {
     /// Print JSON.
     #[arg(long)]
     json: bool,
+    /// Exit with 0 although the export has gaps, which are still named on standard error.
+    #[arg(long)]
+    allow_gaps: bool,
     #[command(flatten)]
     member: Member,
 }
@@ -63,7 +66,7 @@ pub(super) struct Report {
     pub(super) text: String,
     /// For standard error: what the text may lack.
     pub(super) warnings: Vec<String>,
-    /// Whether this is an export that may lack counts.
+    /// Whether this is an export that may lack counts, and the operator has not accepted that.
     pub(super) is_incomplete: bool,
 }
 
@@ -113,15 +116,12 @@ impl Usage {
             && self.previous
             && warnings.is_empty()
         {
-            warnings.push(format!(
-                "counting began at {since}; if members ran before that and lost their state \
-                     files, the earlier usage is missing"
-            ));
+            warnings.push(format!("counting began at {since}"));
         }
         Ok(Report {
             text: self.render(&output),
             warnings,
-            is_incomplete: self.is_export() && !output.missing.is_empty(),
+            is_incomplete: self.is_export() && !output.missing.is_empty() && !self.allow_gaps,
         })
     }
 

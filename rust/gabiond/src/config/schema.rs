@@ -173,7 +173,14 @@ mod tests {
         let problems = Problems::new("g");
         let map = MapReader::new(&root, "", &problems).unwrap();
         let purpose = crate::config::Purpose::Inspect;
-        crate::config::read::config(map, "".as_ref(), &problems, Vec::new(), None, purpose);
+        crate::config::read::config(
+            map,
+            "".as_ref(),
+            &problems,
+            Vec::new(),
+            &Default::default(),
+            purpose,
+        );
         problems.accepted_keys()
     }
 

@@ -9,6 +9,7 @@ use crate::common::*;
 
 mod billed;
 mod changes;
+mod crashes;
 mod lapses;
 mod names;
 mod parts;

@@ -15,6 +15,7 @@ mod config;
 mod console;
 mod credentials;
 mod decisions;
+mod default_state;
 mod denied;
 mod deploy;
 mod docs;

@@ -223,7 +223,7 @@ fn check_and_explain_leave_the_disk_alone() {
 }
 
 #[test]
-fn turning_gossip_on_moves_the_file_aside_and_says_why() {
+fn turning_gossip_on_moves_a_file_without_quotas_aside_and_says_why() {
     let disk = Scratch::new();
     stop(Member::start(&config(&disk, "1h")));
     let old = fs::read(disk.0.join("state")).unwrap();
@@ -261,7 +261,7 @@ fn wait_for_cells(member: &Member) {
 
 #[test]
 fn without_a_file_a_reload_between_two_rollouts_keeps_the_counts() {
-    let config = format!("storage: {{table_bytes: 2m}}\n{RULES}");
+    let config = format!("storage: {{table_bytes: 2m, state_file: off}}\n{RULES}");
     let replace = |old: Member| {
         let new = Member::start_gossiping(&config);
         introduce(&[&old, &new]);
@@ -318,7 +318,8 @@ fn removed_rules_go_on_from_their_counts_also_after_restarts() {
 #[test]
 fn removed_rules_keep_their_counts_without_a_state_file() {
     for gossip in ["", GOSSIP] {
-        let member = Member::start(&format!("{gossip}{RULES}"));
+        let off = [("GABION_STORAGE_STATE_FILE", "off")];
+        let member = Member::start_with(&format!("{PORTS}{gossip}{RULES}"), &off);
         hit(&member, 10);
         for rules in [
             "limits: []",

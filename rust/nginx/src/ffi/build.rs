@@ -296,6 +296,7 @@ impl Draft {
         catalog: &mut Catalog,
         previous: Option<&Ready>,
     ) -> Result<Retention, ConfError> {
+        self.settings.default_state_file = Some(super::state_file::by_default(cf));
         self.settings.finish()?;
         let outline = self.outline.get_or_insert_with(|| lint::outline(cf));
         let mut warnings = http3::unfit_keys(outline, catalog);

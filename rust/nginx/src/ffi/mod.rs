@@ -50,6 +50,7 @@ mod resolve;
 mod respond;
 mod rules;
 mod shm;
+mod state_file;
 mod status;
 #[cfg(ngx_stream)]
 mod stream;

@@ -66,6 +66,8 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
             ready.settings.old_pid_file.get_or_init(|| path);
         }
         if let Some(ready) = ready {
+            // This comes first, since the token would get a directory that workers cannot enter.
+            super::state_file::prepare(cycle, ready);
             ready.generated_token.load();
         }
         lookups::prepare(old, ready);

@@ -256,6 +256,9 @@ fn open_counters(
             new.check_reload(old)?;
         }
     }
+    if is_first {
+        super::state_file::check_secret(ready, previous)?;
+    }
     let opened = if is_new {
         create(region, ready, index, previous)
     } else {
@@ -414,10 +417,15 @@ fn identity(ready: &Ready, previous: Option<&Ready>) -> Kept {
 /// new one tells peers that they start over. The *session* numbers its gossip threads within that
 /// run.
 fn fresh(ready: &Ready) -> Kept {
-    let stored = ready
-        .settings
-        .state_file()
-        .and_then(|file| file.stored_secret());
+    let file = ready.settings.state_file();
+    if let Some(file) = &file
+        && Process::now().is_upgrade
+        && !ready.is_reload
+        && !has_shared_secret(ready)
+    {
+        file.request_from_predecessor();
+    }
+    let stored = file.and_then(|file| file.stored_secret());
     // Each call gives 64 random bits, which here serve only as a half of the secret.
     let high = u128::from(random_incarnation());
     let low = u128::from(random_incarnation());

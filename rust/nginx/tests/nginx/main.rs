@@ -18,6 +18,7 @@ mod console;
 mod control;
 mod cost;
 mod credentials;
+mod default_state;
 mod delay;
 mod differential;
 mod draining;

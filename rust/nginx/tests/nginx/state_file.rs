@@ -37,7 +37,7 @@ fn quit(nginx: Nginx) {
     });
 }
 
-fn metric(nginx: &Nginx, series: &str) -> u64 {
+pub(crate) fn metric(nginx: &Nginx, series: &str) -> u64 {
     let (page, name) = (
         nginx.get("/metrics").body,
         format!("gabion_state_file_{series} "),
@@ -197,26 +197,17 @@ fn a_failed_save_is_reported_and_keeps_the_file() {
 }
 
 #[test]
-fn turning_gossip_on_keeps_quotas_only_with_a_key_secret_file() {
-    let keys = Folder::new();
-    let secret = keys.write("secret", "0123456789abcdef0123456789abcdef");
-    let secret = format!("gabion_key_secret_file {};", secret.display());
-    for (secret, lost) in [(&*secret, false), ("", true)] {
-        let disk = Folder::new();
-        let site = site(&disk, "100ms") + secret;
-        let nginx = Nginx::start("1", &site);
-        hit(&nginx);
-        quit(nginx);
-        let nginx = Nginx::start("1", &(site + GOSSIP));
-        assert_eq!(hit(&nginx), [98 + u64::from(lost); 2]);
-        wait_for_save(&nginx);
-        assert_eq!(metric(&nginx, "failing"), 0);
-        assert_eq!(
-            nginx.log().contains("changes when gossip is turned on"),
-            lost
-        );
-        assert_eq!(disk.0.join("state.old1").exists(), lost);
-    }
+fn turning_gossip_on_keeps_quotas_under_a_key_secret_file() {
+    let disk = Folder::new();
+    let secret = disk.write("secret", "0123456789abcdef0123456789abcdef");
+    let site = site(&disk, "100ms") + &format!("gabion_key_secret_file {};", secret.display());
+    let nginx = Nginx::start("1", &site);
+    hit(&nginx);
+    quit(nginx);
+    let nginx = Nginx::start("1", &(site + GOSSIP));
+    assert_eq!(hit(&nginx), [98; 2]);
+    wait_for_save(&nginx);
+    assert_eq!(metric(&nginx, "failing"), 0);
 }
 
 #[test]

@@ -1,12 +1,14 @@
 //! Counts outlive Envoy's process.
 
+use std::process::Command;
+
 use gabion_testkit::member::free_udp_ports;
-use gabion_testkit::wait::wait_for;
-use gabion_testkit::{Scratch, port};
+use gabion_testkit::wait::{block_on, wait_for};
+use gabion_testkit::{AssertText, Scratch, envoy, port};
 
 use crate::module::cluster::joining;
 use crate::module::in_flight::Held;
-use crate::module::proxy::{Backend, Proxy, allowing, per_user, plain_listener};
+use crate::module::proxy::{ANY_PORT, Backend, Proxy, allowing, per_user, plain_listener};
 
 /// Only an exit or a successor makes it save.
 fn with_state_file(dir: &Scratch) -> String {
@@ -37,6 +39,48 @@ fn a_request_that_a_stop_cuts_off_pays_its_estimate() {
     held.0.envoy.process.terminate();
     assert!(held.0.envoy.process.wait().success());
     assert_eq!(backend.plain(&yaml).remaining("ann"), 1000 - 3 * 300);
+}
+
+/// Envoy as a machine starts it each time: with the same bootstrap file and state directory.
+fn command_on(host: &Scratch, backend: &Backend, yaml: &str) -> Command {
+    let bootstrap = backend.behind(&[plain_listener(ANY_PORT, yaml)]);
+    let bootstrap = host.file("envoy.yaml", &bootstrap.to_string());
+    let mut command = envoy::command(&envoy::find().unwrap(), &bootstrap);
+    command.env("STATE_DIRECTORY", host.0.join("state"));
+    command.args(["--disable-hot-restart", "--concurrency", "1"]);
+    command
+}
+
+/// Starts Envoy, charges a hit and stops Envoy. Returns what remained, and the log.
+fn run_once(command: Command) -> (u64, String) {
+    let dir = Scratch::new();
+    let envoy = block_on(envoy::launch(command, &dir.0)).unwrap();
+    let mut proxy = Proxy { envoy, dir };
+    let remaining = proxy.remaining("ann");
+    proxy.envoy.process.terminate();
+    assert!(proxy.envoy.process.wait().success());
+    (remaining, proxy.envoy.process.log())
+}
+
+#[test]
+fn counts_survive_by_default_and_a_start_under_a_new_secret_keeps_them_in_the_file() {
+    let backend = Backend::start();
+    let host = Scratch::new();
+    let alone = allowing(10);
+    assert_eq!(run_once(command_on(&host, &backend, &alone)).0, 9);
+    assert_eq!(run_once(command_on(&host, &backend, &alone)).0, 8);
+
+    let joined = format!("gossip: {{bind: '127.0.0.1:0'}}\n{alone}");
+    let mut validation = command_on(&host, &backend, &joined);
+    let refusal = validation.args(["--mode", "validate"]).output().unwrap();
+    assert!(!refusal.status.success());
+    let refusal = String::from_utf8(refusal.stderr).unwrap();
+    refusal.assert_contains("keygen DIR --from-state");
+    let (remaining, log) = run_once(command_on(&host, &backend, &joined));
+    assert_eq!(remaining, 9);
+    log.assert_contains("The file is kept, and requests are counted from zero");
+
+    assert_eq!(run_once(command_on(&host, &backend, &alone)).0, 7);
 }
 
 /// Charges three hits, restarts, and returns the new process once the old one has exited.
@@ -96,7 +140,7 @@ fn a_hot_restart_hands_over_counts_by_the_state_file() {
 #[test]
 fn a_hot_restart_with_neither_says_that_counts_are_lost() {
     let backend = Backend::start();
-    let new = hot_restart(&backend, "");
+    let new = hot_restart(&backend, "storage: {state_file: off}\n");
     assert!(
         new.envoy
             .process
