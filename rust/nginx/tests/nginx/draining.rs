@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)] // a test fails by panicking
 
 use std::collections::VecDeque;
+use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
@@ -331,17 +332,17 @@ fn a_fast_stop_charges_the_requests_that_it_cuts_off() {
     // The first two stay with workers whose zone is replaced, and one request ends in time.
     let _before = [open(), open()];
     stopping.reload_while_busy(&config(&peers[0], OTHER));
-    let [_first, ending, _last] = [open(), open(), open()];
+    let [_first, ending, mut streaming] = [open(), open(), open()];
     ending.finish("X-Used: 7\r\n", "");
+    // Its cost is known, and nginx has read that once the client gets a byte.
+    let head = b"HTTP/1.0 200 OK\r\nX-Used: 30\r\nX-Accel-Buffering: no\r\n\r\npart";
+    streaming.upstream.write_all(head).unwrap();
+    streaming.client.read_exact(&mut [0]).unwrap();
     wait_for("the new leader's link", || {
         stopping.state()["gossip"]["peers"][0]["hears_us"] == true && used() == 407
     });
     signal_to(stopping.master_pid(), "TERM");
-    wait_for("the stop", || stopping.workers().is_empty());
-    wait_for("charges in place of the reservations", || {
-        peer.get("/metrics")
-            .body
-            .contains("gabion_gossip_peers_up 0\n")
-            && used() == 407
+    wait_for("three estimates and two costs", || {
+        used() == 3 * 100 + 7 + 30
     });
 }

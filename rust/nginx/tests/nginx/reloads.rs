@@ -3,7 +3,9 @@
 use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::server::{Load, Nginx, limited, udp_port, wait_for};
+use gabion_testkit::raw::Connection;
+
+use crate::server::{Folder, Load, Nginx, limited, site, udp_port, wait_for};
 
 fn http(gossip: &str) -> String {
     format!(
@@ -222,14 +224,59 @@ fn hits_count_while_a_reload_that_replaces_their_zone_retries_a_busy_port() {
 fn reloads_that_copy_a_zone_under_load_count_each_hit_once() {
     const LIMIT: u64 = 100_000_000;
     let http = |megabytes: u32| http("").replace("z:1m", &format!("z:{megabytes}m"));
-    let nginx = Nginx::start("2", &http(8));
+    // A large zone takes long to copy, so that many hits arrive meanwhile.
+    let nginx = Nginx::start("2", &http(64));
     let answered = AtomicU64::new(0);
     under_load(&nginx, &answered, || {
-        for megabytes in [9, 8, 9, 8] {
+        for megabytes in [65, 64, 65] {
             let before = answered.load(Ordering::Relaxed);
             wait_for("requests", || answered.load(Ordering::Relaxed) > before + 1);
             nginx.reload(&http(megabytes));
         }
     });
     nginx.wait_for_remaining("/?c=last", LIMIT - answered.into_inner());
+}
+
+// spec: slt-14
+#[test]
+fn hits_for_which_the_relay_has_no_room_are_passed_on_later() {
+    // Together they make 30,000 charges, and the relay's pipe takes 26,112.
+    const RULES: usize = 150;
+    const REQUESTS: u64 = 200;
+    let folder = Folder::new();
+    let rules = (0..RULES).map(|rule| {
+        format!(
+            "- {{name: r{rule}, domain: d, match: request, rate: 1000r/w,
+                descriptors: [{{key: arg_k}}]}}\n"
+        )
+    });
+    folder.write(
+        "policy.yaml",
+        &format!("limits:\n{}", String::from_iter(rules)),
+    );
+    let location = "location / { gabion_domain d; empty_gif; }";
+    let http = site("gabion_rules_file policy.yaml;", location);
+    let nginx = Nginx::start_in(folder, "1", &http);
+    let old = nginx.workers();
+    let mut clients = Vec::from_iter((0..REQUESTS).map(|_| nginx.slow_client("/?k=x")));
+    nginx.reload_while_busy(&http.replace("zone=z:1m", "zone=z:2m"));
+    assert_eq!(nginx.get("/?k=other").status, 200);
+    let mut workers = nginx.workers().into_iter();
+    let new = workers
+        .find(|pid| !old.contains(pid))
+        .expect("a new worker");
+    nginx.signal(new, "STOP");
+    let finish = |client: &mut Connection| {
+        client.send_raw("\r\n").ok()?;
+        Some(client.receive().ok()?.status)
+    };
+    // The last request keeps the old worker from exiting, however long this takes.
+    let (last, others) = clients.split_last_mut().expect("clients");
+    let statuses = Vec::from_iter(others.iter_mut().map(finish));
+    nginx.signal(new, "CONT");
+    assert!(statuses.iter().all(|status| *status == Some(200)));
+    assert_eq!(finish(last), Some(200));
+    drop(clients);
+    wait_for("the old worker's end", || nginx.workers() == [new]);
+    nginx.wait_for_remaining("/?k=x", 1_000 - REQUESTS);
 }
