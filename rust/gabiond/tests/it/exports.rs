@@ -144,15 +144,6 @@ fn complete(member: &Member, period: &str) -> Value {
     })
 }
 
-/// The period in which members without a state file began, which they cannot tell from a restart.
-fn first_period(member: &Member) -> Value {
-    until("an export without another gap", || {
-        let page = member.json("GET /usage?lookup=plan&period=previous", 200);
-        let missing = &page["missing"];
-        (missing[0]["reason"] == "no_state" && missing[1].is_null()).then_some(page)
-    })
-}
-
 /// The reasons of an export that must fail, and its standard error.
 #[track_caller]
 fn gaps(member: &Member, arguments: &[&str]) -> (Vec<String>, String) {
@@ -185,12 +176,12 @@ fn call_into_march(members: &[&Member]) -> [Usage; 2] {
 }
 
 #[test]
-fn a_member_without_gossip_or_a_state_file_exports_the_previous_month() {
+fn a_member_without_gossip_exports_the_month_of_its_first_start() {
     let home = directory(&[("plans.csv", &list(&ALL))]);
     let member = start(&home, &clock_at(MARCH_S - 15), "");
     let [february, march] = call_into_march(&[&member]);
     assert_eq!(used(&complete(&member, "current")), march);
-    assert_eq!(used(&first_period(&member)), february);
+    assert_eq!(used(&complete(&member, "previous")), february);
     // Neither a reset of a key nor a larger table changes an invoice.
     member.post("/reset?limiter=calls&entry=acme");
     home.replace(
@@ -200,7 +191,7 @@ fn a_member_without_gossip_or_a_state_file_exports_the_previous_month() {
     member.post("/reload");
     assert_eq!(used(&complete(&member, "current"))["acme"], 0);
     let output = export(&member, &["--previous", "--csv"]);
-    ended_with(&output, 3).assert_contains("counted rule calls before 2040-02-29T23:59");
+    ended_with(&output, 0).assert_contains("counting began at 2040-02-29T23:59");
     let row = format!(
         "\"acme\",\"pro\",\"d\",\"calls\",{},1000000,{},,,,,\
          2040-02-01T00:00:00Z,2040-03-01T00:00:00Z\r\n",
@@ -215,7 +206,7 @@ fn a_member_without_gossip_or_a_state_file_exports_the_previous_month() {
         .assert_contains("rule burst has no previous period");
     member.json("GET /usage?lookup=plan&period=last", 400);
     member.post("/reset?limiter=calls");
-    assert_eq!(gaps(&member, &["--previous"]).0, ["reset", "no_state"]);
+    assert_eq!(gaps(&member, &["--previous"]).0, ["reset"]);
     drop(member);
     let lost = format!("storage: {{state_file: '{}/lost'}}\n", home.0.display());
     for settings in ["", &lost, &lost] {
@@ -265,20 +256,22 @@ fn a_new_member_exports_what_it_never_saw_and_names_the_peer_that_it_lacks() {
     let new = Pod::start(&ALL[..2], clock, "");
     connect(&[&first, &second, &new]);
     for pod in [&first, &second, &new] {
-        assert_eq!(used(&first_period(&pod.member)), february);
+        assert_eq!(used(&complete(&pod.member, "previous")), february);
         assert!(complete(&pod.member, "current")["counted_since"].is_null());
         wait_for("March", || used(&complete(&pod.member, "current")) == march);
     }
+    // A crash puts the seconds before it in doubt, and those must all be in March.
+    new.await_exchanges();
     let lost = second.member.gossip.unwrap().to_string();
     drop(second);
     let page = || new.member.json("GET /usage?lookup=plan", 200);
-    wait_for("the gap", || page()["missing"][0]["member"] == *lost);
+    wait_for("both gaps", || page()["missing"][1]["member"] == *lost);
     let (reasons, errors) = gaps(&new.member, &[]);
-    assert_eq!(reasons, ["unreachable"]);
+    assert_eq!(reasons, ["crash", "unreachable"]);
     errors.assert_contains(&format!("member {lost} does not answer"));
     new.member.json("GET /usage?lookup=plan&format=csv", 503);
     // February had ended while it still answered.
-    assert_eq!(gaps(&new.member, &["--previous"]).0, ["no_state"]);
+    assert_eq!(used(&complete(&new.member, "previous")), february);
 }
 
 #[test]

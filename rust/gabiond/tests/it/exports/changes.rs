@@ -22,10 +22,14 @@ pub(super) fn usage<const N: usize>(rows: [(&str, u64); N]) -> Usage {
 #[test]
 fn a_month_whose_count_began_again_says_so_and_the_next_is_whole() {
     let renamed = POLICY.replace("name: calls", "name: monthly");
-    for (policy, reason) in [(POLICY, "reset"), (&*renamed, "rule_changed"), (POLICY, "")] {
+    for (policy, reason) in [
+        (POLICY, "reset"),
+        (&*renamed, "rule_changed"),
+        (POLICY, "no_state"),
+    ] {
         let home = directory(&[("plans.csv", &list(&["acme"]))]);
         on_day(&home, 2, POLICY, |member| drop(member.hit("d user=acme*7")));
-        if reason.is_empty() {
+        if reason == "no_state" {
             std::fs::remove_file(home.0.join("state")).unwrap();
         }
         on_day(&home, 10, policy, |member| {
@@ -36,12 +40,7 @@ fn a_month_whose_count_began_again_says_so_and_the_next_is_whole() {
         });
         on_day(&home, 31, policy, |member| {
             member.hit("d user=acme*1");
-            if reason.is_empty() {
-                let said = ended_with(&export(member, &["--previous"]), 0);
-                said.assert_contains("counting began at 2040-02-10T00:0");
-            } else {
-                assert_eq!(gaps(member, &["--previous"]).0, [reason]);
-            }
+            assert_eq!(gaps(member, &["--previous"]).0, [reason]);
         });
         on_day(&home, 62, policy, |member| {
             let page = complete(member, "previous");

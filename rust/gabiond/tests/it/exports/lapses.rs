@@ -213,7 +213,7 @@ fn the_keys_that_a_stale_list_has_missed_outlast_a_reload_and_a_restart() {
 }
 
 #[test]
-fn a_missing_price_moves_the_start_of_a_billing_cycle_s_count() {
+fn a_missing_price_is_a_gap_in_a_billing_cycle_s_count() {
     let prices = "model,price\nsmall,1\nlarge,9\n";
     let home = directory(&[
         ("plans.csv", LIST),
@@ -226,18 +226,17 @@ fn a_missing_price_moves_the_start_of_a_billing_cycle_s_count() {
             "rate: 9r/d",
             "rate: 90r/70d, bucket: 10d, cost: {rows: price}",
         );
-    let since = |member: &Member| {
-        let page = member.json("GET /usage?rule=keys&entry=key=k1", 200);
-        page["counted_since"]
-            .as_str()
-            .unwrap_or_default()
-            .to_owned()
-    };
+    let page = |member: &Member| member.json("GET /usage?rule=keys&entry=key=k1", 200);
     let mut member = launch(&home, &noon(0), &config);
     member.hit("d key=k1,rows=1,model=small");
     member.shut_down();
     let member = launch(&home, &noon(1), &config);
-    wait_for("the first start", || since(&member).contains("-03-01T"));
+    wait_for("the first start", || {
+        let page = page(&member);
+        page["complete"] == true && page["counted_since"].to_string().contains("-03-01T")
+    });
     member.hit("d key=k1,rows=1,model=large");
-    wait_for("the lapse", || since(&member).contains("-03-02T"));
+    let gap = until("the lapse", || page(&member)["missing"].get(0).cloned());
+    assert_eq!(gap["reason"], "lookup_missing");
+    gap["from"].to_string().assert_contains("-03-02T");
 }

@@ -37,6 +37,7 @@ impl Reports<'_> {
     fn may_lack(&self, page: &Value, gap: &Value) -> bool {
         match gap["reason"].as_str().unwrap_or_default() {
             "reset" => self.ideal.has_reset_a_rule,
+            "crash" => self.ideal.has_crashed || !self.ideal.is_whole(),
             // A run starts within a period, so only a state file vouches for the previous one.
             "no_state" | "rule_changed" => {
                 let mut rows = items(&page["usage"]);

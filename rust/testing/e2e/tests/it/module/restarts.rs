@@ -2,13 +2,14 @@
 
 use std::process::Command;
 
+use gabion_testkit::envoy_config::ANY_PORT;
 use gabion_testkit::member::free_udp_ports;
 use gabion_testkit::wait::{block_on, wait_for};
 use gabion_testkit::{AssertText, Scratch, envoy, port};
 
 use crate::module::cluster::joining;
 use crate::module::in_flight::Held;
-use crate::module::proxy::{ANY_PORT, Backend, Proxy, allowing, per_user, plain_listener};
+use crate::module::proxy::{Backend, Proxy, allowing, per_user, plain_listener};
 
 /// Only an exit or a successor makes it save.
 fn with_state_file(dir: &Scratch) -> String {

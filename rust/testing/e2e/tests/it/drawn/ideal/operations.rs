@@ -331,6 +331,7 @@ impl Ideal {
         self.require_member(member)?;
         let left = (self.members.len() - 1).saturating_sub(usize::from(then_restart.is_some()));
         require(self.is_whole() && left > 0 && then_restart != Some(member))?;
+        self.has_crashed = true;
         self.lose_own_counts(member);
         for counter in self.counters.values_mut() {
             let least: u64 = counter.days.iter().map(|(_, hits)| hits.least).sum();
