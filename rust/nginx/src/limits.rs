@@ -79,7 +79,7 @@ pub(crate) const RELAY_BYTES: i32 = 1 << 20;
 /// The most keys whose hits a worker keeps while that pipe is full.
 #[cfg(feature = "ngx-module")]
 pub(crate) const RELAY_BACKLOG_KEYS_MAX: usize = 1 << 18;
-/// How long an exiting worker waits for newer workers to read that pipe.
+/// How long an exiting worker waits for newer workers that make no room in that pipe.
 #[cfg(feature = "ngx-module")]
 pub(crate) const RELAY_PATIENCE_MS: u64 = 5_000;
 /// How long the master waits for all workers to pause. Those that have paused wait meanwhile.

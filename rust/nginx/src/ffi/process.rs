@@ -193,9 +193,15 @@ fn must_linger(drain: &Drain) -> bool {
 
 /// Waits until newer workers have made room for this worker's backlog, and logs what is lost.
 fn finish_relaying() {
-    let deadline = Instant::now() + Duration::from_millis(RELAY_PATIENCE_MS);
+    let patience = Duration::from_millis(RELAY_PATIENCE_MS);
     let has_reader = || Role::Running.has_other() == Some(true);
-    while !relay::send_backlog() && has_reader() && Instant::now() < deadline {
+    let mut unsent = relay::unsent();
+    let mut progressed_at = Instant::now();
+    while !relay::send_backlog() && has_reader() && progressed_at.elapsed() < patience {
+        if relay::unsent() < unsent {
+            unsent = relay::unsent();
+            progressed_at = Instant::now();
+        }
         std::thread::sleep(LINGER);
     }
     let unsent = relay::unsent();

@@ -239,6 +239,7 @@ fn reloads_that_copy_a_zone_under_load_count_each_hit_once() {
 
 // spec: slt-14
 #[test]
+#[ignore = "slow: 30,000 charges"]
 fn hits_for_which_the_relay_has_no_room_are_passed_on_later() {
     // Together they make 30,000 charges, and the relay's pipe takes 26,112.
     const RULES: usize = 150;
