@@ -32,7 +32,11 @@ pub(super) fn with<'r>(r: Request<'r>, formatter: &Formatter, write: impl FnOnce
     if main.header("referer").and_then(masked).is_some() {
         main.edit(|main| main.headers_in.referer = ptr::null_mut());
     }
-    let masked_uri = masked(uri.as_bytes());
+    let masked_uri = if r.is_main() {
+        None
+    } else {
+        masked(uri.as_bytes())
+    };
     if let Some(masked_uri) = &masked_uri {
         r.edit(|r| r.uri = ngx_str(masked_uri.as_bytes()));
     }
