@@ -36,9 +36,10 @@ const STARTS: [&str; 9] = [
     "POST ",
 ];
 /// gabiond's subcommands.
-const COMMANDS: [&str; 16] = [
+const COMMANDS: [&str; 17] = [
     "demo",
     "init",
+    "console",
     "ban",
     "exempt",
     "usage",
@@ -368,6 +369,22 @@ impl World {
         assert_eq!(status, 200, "{span}: {body}");
     }
 
+    /// kubectl needs a cluster. So this runs only what the command would run in a pod, or checks
+    /// the port or the Secret that it names.
+    fn kubectl(&self, command: &str) {
+        if let Some((_, inside)) = command.split_once(" -- /usr/bin/") {
+            self.run(inside);
+        } else if command.contains(" port-forward ") {
+            assert!(command.contains(" 9090"), "{command}");
+        } else {
+            assert!(
+                command.contains(" get secret gabion-admin-token "),
+                "{command}"
+            );
+            source("deploy/helm/gabion/templates/_helpers.tpl").assert_contains("-admin-token");
+        }
+    }
+
     fn run(&self, command: &str) {
         let first = command.split(' ').next().unwrap();
         match first {
@@ -412,14 +429,7 @@ impl World {
                 let unit = std::fs::read_to_string(unit).unwrap();
                 assert!(unit.contains("ExecReload=") || unit.contains("Type=notify-reload"));
             }
-            // It needs a cluster, so this only checks that the chart has a Secret of that name.
-            "kubectl" => {
-                assert!(
-                    command.contains(" get secret gabion-admin-token "),
-                    "{command}"
-                );
-                source("deploy/helm/gabion/templates/_helpers.tpl").assert_contains("-admin-token");
-            }
+            "kubectl" => self.kubectl(command),
             "./tools/suite" => {
                 for name in command.split(' ').skip(1) {
                     let script = root().join("tools/suites").join(name);
