@@ -224,6 +224,7 @@ impl<'a, A: Admin> Meters<'a, A> {
             if !self.period.applies_to(&counter.limit, self.now_ns) {
                 continue;
             }
+            gaps.of_loading(self.admin, &counter.limit);
             let given = borrowed(&counter.entries);
             let mut row = self.row(&counter.limit, counter.key, &given);
             row.counter = self.fallback_text(&counter);

@@ -244,6 +244,12 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             .is_some_and(StateLink::holds_gossip)
     }
 
+    /// Whether nobody but the state file waits for new hits: there is neither a peer nor a queue.
+    fn is_unhurried(&self) -> bool {
+        let is_alone = self.kept.state.as_ref().is_some_and(StateLink::is_alone);
+        is_alone && !self.kept.exact.grants.is_enabled()
+    }
+
     fn now(&self) -> Now {
         let mono_ns = monotonic_ns();
         Now {
@@ -456,8 +462,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         {
             jobs.note_change();
         }
-        let is_alone = self.kept.state.as_ref().is_some_and(StateLink::is_alone);
-        if is_alone && !self.kept.exact.grants.is_enabled() {
+        if self.is_unhurried() {
             self.schedule.end_unhurried_poll(turn.next_turn_ns);
         } else {
             self.schedule.end_poll(turn.next_turn_ns);

@@ -183,9 +183,11 @@ impl Limiter {
     /// Hands its counts to its peers and leaves the cluster. Blocks for up to `timeout`, then for
     /// the state file's last save, and returns whether it left in time. Later checks count locally.
     ///
-    /// So do the charges of requests that end later. Drop the guards of the running requests first,
-    /// which charges their estimates.
+    /// A running request with a reservation is charged its estimate, and no later cost.
     pub fn shutdown(&self, timeout: Duration) -> bool {
+        if let Some(reservations) = &self.0.reservations {
+            reservations.abandon_all();
+        }
         self.0.runtime.shutdown(timeout)
     }
 }

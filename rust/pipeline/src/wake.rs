@@ -25,7 +25,7 @@ pub const POLL_MAX_NS: u64 = 10_000_000;
 
 /// The poll interval while nobody waits for new hits. A token bucket's row remembers its hits for a
 /// slot of time, which lasts at least 256 ms.
-const POLL_UNHURRIED_NS: u64 = 100_000_000;
+const POLL_UNHURRIED_NS: u64 = 250_000_000;
 /// The weight of hits that use up all that a key had left. A *weight* is the fraction of a key's
 /// remaining quota that some hits took, in fixed point: a tenth is `WHOLE / 10`.
 const WHOLE: i64 = 1 << 30;
@@ -235,10 +235,10 @@ mod tests {
     }
 
     #[test]
-    fn an_unhurried_driver_polls_ten_times_a_second_unless_it_has_work_left() {
+    fn an_unhurried_driver_polls_four_times_a_second_unless_it_has_work_left() {
         let allowance = Allowance::default();
         let mut schedule = PollSchedule::default();
-        for (proposed_ns, expected_ns) in [(POLL_MIN_NS, 100_000_000), (0, 0)] {
+        for (proposed_ns, expected_ns) in [(POLL_MIN_NS, 250_000_000), (0, 0)] {
             schedule.start_poll(&allowance, 0, 0);
             schedule.end_unhurried_poll(proposed_ns);
             assert_eq!(schedule.sleep(0, 1, 0, None).poll_ns, expected_ns);

@@ -184,14 +184,14 @@ impl<'a, A: Admin> Meters<'a, A> {
         }
     }
 
-    /// Collects the reasons why the rows of these rules may be incomplete.
-    fn gaps_of(
+    /// Adds the reasons why the rows of these rules may be incomplete.
+    fn add_gaps(
         &self,
+        gaps: &mut Gaps,
         rules: &[&Candidate<'_, A>],
         customers: &Customers<'_>,
         since_s: u64,
-    ) -> Gaps {
-        let mut gaps = self.gaps();
+    ) {
         gaps.of_lookup(
             customers.own.name,
             customers.own.former.withheld_s,
@@ -211,7 +211,6 @@ impl<'a, A: Admin> Meters<'a, A> {
                 gaps.of_many_changes(&rule.limit.name);
             }
         }
-        gaps
     }
 
     /// A value that changes with the list and, for the previous period, with the period's end. A
@@ -251,6 +250,11 @@ impl<'a, A: Admin> Meters<'a, A> {
         let offset: usize = query.number("offset")?.unwrap_or(0);
         let next = offset.saturating_add(PAGE_KEYS);
         let limits = self.limits(query)?;
+        // What is still loading is noted first, since it may arrive while the rows are read.
+        let mut gaps = self.gaps();
+        for limit in &limits {
+            gaps.of_loading(self.admin, limit);
+        }
         let selected = Vec::from_iter(limits.iter().filter_map(|limit| limit.rule));
         let customers = Customers::of_rules(self.lookups(), &selected, name)?;
         let limits = limits.into_iter();
@@ -290,7 +294,7 @@ impl<'a, A: Admin> Meters<'a, A> {
                 .filter(|listing| listing.has_rows)
                 .map(|listing| &listing.rule),
         );
-        let mut gaps = self.gaps_of(&listed, &customers, since_s);
+        self.add_gaps(&mut gaps, &listed, &customers, since_s);
         if offset == 0 {
             self.audit(&listed, &customers, &mut gaps);
         }

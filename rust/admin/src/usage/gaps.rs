@@ -137,6 +137,15 @@ impl Gaps {
         self.found.iter().any(|gap| gap.reason == reason)
     }
 
+    /// Adds a gap while the gossip thread has yet to publish what the state file says of a rule:
+    /// its customers, its crashes and its start. Call it before the rule's rows are read.
+    pub(super) fn of_loading<I: Instance>(&mut self, instance: &I, limit: &Limit<'_, I::Mem>) {
+        let coverage = coverage_of(instance, limit);
+        if coverage.is_some_and(|coverage| coverage.origin.is_none()) && self.has_loaded_state() {
+            self.add(GapReason::CatchingUp, None, LOADING.to_owned());
+        }
+    }
+
     /// Adds the gaps of a rule that has rows on the page.
     pub(super) fn of_rule<I: Instance>(&mut self, instance: &I, limit: &Limit<'_, I::Mem>) {
         let Some((table, at)) = limit.state.table else {
@@ -243,10 +252,6 @@ impl Gaps {
     /// Adds the gaps of a rule that has not been counted for the whole period. A first installation
     /// has lost nothing, so it only moves `counted_since`. spec: use-9
     fn of_coverage(&mut self, limit: &Limit<'_, impl Mem>, coverage: Coverage) {
-        // The gossip thread has yet to find out why counting began when it did.
-        if coverage.origin.is_none() && self.has_loaded_state() {
-            return self.add(GapReason::CatchingUp, None, LOADING.to_owned());
-        }
         let since_ns = coverage.since_s.saturating_mul(SECOND_NS);
         let is_lost = match coverage.origin {
             Some(origin) => origin == Origin::StateLost,

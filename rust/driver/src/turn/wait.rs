@@ -49,6 +49,8 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             // should have ended, by its timer or by a request, counts as a stall.
             let late_ns = self.rest.end(idle, mono_ns).unwrap_or(0);
             self.node.rested_until(mono_ns - late_ns);
+        } else if self.is_unhurried() {
+            self.node.rested_until(monotonic_ns());
         }
     }
 
@@ -66,6 +68,10 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         let grants_ns = grants.deadline_ns(&self.node);
         let deadline_ns = self.node.next_deadline().into_iter().chain(grants_ns).min();
         let sleep = self.schedule.sleep(mono_ns, passes, rounds, deadline_ns);
+        // A request would have to end a rest by a system call, although nobody waits for its hits.
+        if self.is_unhurried() {
+            return sleep;
+        }
         let Some(idle) = self.shared.waker.idle() else {
             return sleep;
         };

@@ -25,7 +25,7 @@ use super::attributes::Attributes;
 use super::run::{AsyncContext, OpenRequest, Prices};
 use super::{Decision, Limiter, entries};
 pub use guard::Guard;
-pub(crate) use guard::{OwnedRequest, owned_descriptor};
+pub(crate) use guard::{OwnedRequest, Reservations, owned_descriptor};
 
 /// The result of [`Limiter::check_async`]. It dereferences to its [`Decision`].
 ///

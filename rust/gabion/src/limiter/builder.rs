@@ -15,6 +15,7 @@ use gabion_observe::unmatched::Sender;
 use gabion_support::watch::Watch;
 
 use super::Limiter;
+use super::admission::Reservations;
 use super::inner::Inner;
 use super::settings::{Settings, Source};
 use crate::cluster::{Cluster, STANDALONE};
@@ -172,14 +173,16 @@ impl Builder {
         };
         let loaded = self.settings.read(&self.source)?;
         let loader = self.source.loader();
-        let inner = Arc::new(Inner::start(
+        let mut inner = Inner::start(
             self.settings,
             loader,
             loaded,
             options,
             samples,
             Sender::Program,
-        )?);
+        )?;
+        inner.reservations = Some(Reservations::default());
+        let inner = Arc::new(inner);
         // Answer the questions that the admin APIs of peers put to all members.
         inner.runtime.respond_for(&inner);
         // The gossip thread fills the admin console's chart. Without that thread, a limiter that

@@ -24,6 +24,7 @@ use gabion_rule::Rule;
 use gabion_support::sync::lock;
 use serde_json::Value;
 
+use super::admission::Reservations;
 use super::attributes::Attributes;
 use super::clock::CpuCounter;
 use super::decision::Decision;
@@ -51,6 +52,8 @@ pub(crate) struct Inner {
     pub(super) lent: OnceLock<Arc<Policy>>,
     /// The channel to the thread that reloads. It is set if the policy's files are watched.
     pub(super) follower: OnceLock<mpsc::Sender<ReloadRequest>>,
+    /// `None` in a proxy, which ends all its requests before it stops.
+    pub(super) reservations: Option<Reservations>,
 }
 
 struct Config {
@@ -111,6 +114,7 @@ impl Inner {
             config: Mutex::new(Config { settings, loader }),
             lent: OnceLock::new(),
             follower: OnceLock::new(),
+            reservations: None,
         };
         // Peers can ask for this member's busiest keys, which come from the samples.
         inner.runtime.answer_from(&inner.reporter.samples);

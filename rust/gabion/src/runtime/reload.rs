@@ -164,7 +164,7 @@ impl<P: Policy> Runtime<P> {
             .retained
             .carry_over(both, monotonic_ns(), |_| true, fits(bytes));
         let counters = before.ruleset().counters.as_ref();
-        let table = NextTable::new(&specs.table, bytes, counters, &installed.specs)?;
+        let table = self.next_table(&specs.table, bytes, counters, &installed.specs)?;
         // Prepare the running driver's next settings, or start a driver at the first rules. No step
         // after this can fail.
         let mut next = None;
@@ -214,6 +214,23 @@ impl<P: Policy> Runtime<P> {
             took,
             gossip_rested,
         })
+    }
+
+    /// As [`NextTable::new`]. A strict rule admits nothing for the time before the member started,
+    /// whose hits are unknown, so a new table keeps that start time. spec: pace-7
+    fn next_table(
+        &self,
+        specs: &[SubSpec],
+        bytes: usize,
+        old: Option<&Arc<Counters>>,
+        old_specs: &TableSpecs,
+    ) -> Result<NextTable, TableError> {
+        let table = NextTable::new(specs, bytes, old, old_specs)?;
+        if let Some(counters) = table.counters() {
+            let uptime_ns = u64::try_from(self.uptime().as_nanos()).unwrap_or(u64::MAX);
+            counters.mark_started(self.engine.clock.now_ns().saturating_sub(uptime_ns));
+        }
+        Ok(table)
     }
 
     /// Whether lookups load as at a start, which delays readiness. A proxy's member gets the rest
@@ -269,7 +286,7 @@ impl<P: Policy> Runtime<P> {
         }
         let before = self.engine.policy();
         let old = before.ruleset().counters.as_ref();
-        let table = NextTable::new(&staged.table, bytes, old, &active.specs)?;
+        let table = self.next_table(&staged.table, bytes, old, &active.specs)?;
         let next = table
             .counters()
             .map(|counters| link.update(None, true, counters, &staged));
@@ -302,12 +319,6 @@ impl<P: Policy> Runtime<P> {
         table: &NextTable,
         next: Option<Next<Counters>>,
     ) -> Option<Duration> {
-        let uptime_ns = u64::try_from(self.uptime().as_nanos()).unwrap_or(u64::MAX);
-        if let Some(counters) = table.counters() {
-            // A strict rule admits nothing for the time before the member started, whose hits are
-            // unknown. A new table keeps that start time. spec: pace-7
-            counters.mark_started(self.engine.clock.now_ns().saturating_sub(uptime_ns));
-        }
         // A new table takes over the old statistics, so that metrics never decrease. The engine
         // runs this after the last decision on the old table.
         let handover = match table {

@@ -148,6 +148,26 @@ async fn a_reservation_is_charged_its_cost_or_else_its_estimate() {
     assert_eq!(limiter.counts("tokens").unwrap().hits, 21_500);
 }
 
+#[tokio::test]
+async fn a_request_that_is_running_at_a_shutdown_pays_its_estimate_once() {
+    avoid_midnight(120);
+    let disk = gabion_testkit::Scratch::new();
+    let start = || {
+        let builder = Limiter::builder(POLICY).state_file(disk.0.join("state"));
+        builder.build().unwrap()
+    };
+    let key = [("tokens", "k")];
+    let limiter = start();
+    let running = limiter.reserve(&key, 1_000).await;
+    for _ in 0..20 {
+        limiter.reserve(&key, 100).await.settle(1);
+    }
+    assert!(limiter.shutdown(PATIENCE));
+    running.settle(5_000);
+    assert_eq!(limiter.counts("tokens").unwrap().hits, 1_020);
+    assert_eq!(start().check_n(&key, 1).remaining(), Some(8_979));
+}
+
 // spec: slt-7, slt-8
 #[tokio::test]
 async fn a_cluster_grants_exactly_the_slots_and_reservations_that_fit() {

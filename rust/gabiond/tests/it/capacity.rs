@@ -190,17 +190,19 @@ fn the_sizing_page_gives_the_totals_that_check_states() {
     let page = source("docs/operations/sizing.md").replace(',', "");
     let totals = |table: &str, option: &str| {
         let rule = PER_ADDRESS.replace("]}", &format!("]{option}}}"));
-        let config = format!("{rule}storage: {{table_bytes: {table}}}\n");
-        ["", GOSSIP].map(|gossip| stated(&format!("{config}{gossip}")) >> 20)
+        [(", state_file: off", ""), ("", ""), ("", GOSSIP)].map(|(storage, gossip)| {
+            let storage = format!("storage: {{table_bytes: {table}{storage}}}\n");
+            stated(&format!("{rule}{storage}{gossip}")) >> 20
+        })
     };
     for table in ["16m", "96m", "1g"] {
-        let [alone, gossiping] = totals(table, "");
-        page.assert_contains(&format!(" | {alone} | {gossiping} |"));
+        let [unsaved, alone, gossiping] = totals(table, "");
+        page.assert_contains(&format!(" | {unsaved} | {alone} | {gossiping} |"));
     }
     let plain = totals("16m", "");
     for (name, value) in [("ban", "1h"), ("notify", "[80%]")] {
         let all = totals("16m", &format!(", {name}: {value}"));
-        let [alone, gossiping] = [0, 1].map(|at| all[at] - plain[at]);
+        let [alone, gossiping] = [0, 2].map(|at| all[at] - plain[at]);
         page.assert_contains(&format!("| `{name}` | {alone} | {gossiping} |"));
     }
 }

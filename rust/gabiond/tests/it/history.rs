@@ -142,12 +142,13 @@ fn the_faults_of_a_peer_are_reported_and_optional_keys_are_none() {
     }
     assert_eq!(healthy["events"], json!({}));
     assert_ne!(healthy["run"], state(other)["run"]);
+    let without_rules = other.config().replace(RULES, "limits: []\n");
     other.put("limits: [");
     other.json("POST /reload", 409);
     let warning = state(asked)["findings"]["warnings"][0].to_string();
     assert!(warning.starts_with("\"at 127.0.0.1:"), "{warning}");
     warning.assert_contains("the last reload was refused");
-    other.reload("limits: []\n");
+    other.reload(&without_rules);
     let errors = state(asked)["findings"]["errors"].to_string();
     errors.assert_contains(", there are no rules");
 }

@@ -56,10 +56,15 @@ fn the_stated_memory_follows_the_zones() {
         ["table_bytes", "total_bytes"].map(|name| state["memory"][name].as_u64().unwrap())
     };
     let small = "gabion_limit_zone zone=z:1m; gabion_limit_zone zone=unused:8m;";
-    assert_eq!(memory(small), [1 << 20; 2]);
+    let unsaved = format!("{small} gabion_state_file off;");
+    assert_eq!(memory(&unsaved), [1 << 20; 2]);
+    let [_, alone] = memory(small);
     let small = format!("{small} gabion_gossip_bind 127.0.0.1:0;");
     let [table, total] = memory(&small);
-    assert!(table < total && total < 48 << 20, "{total}");
+    assert!(
+        table < alone && alone < total && total < 48 << 20,
+        "{total}"
+    );
     assert!(memory(&small.replace("z:1m", "z:16m"))[1] > total + (30 << 20));
     assert!(memory(&(small + "gabion_storage_max_cells 1m;"))[1] > total + (30 << 20));
 }
@@ -151,7 +156,10 @@ fn a_reload_that_loses_counts_is_an_error() {
     assert_eq!(nginx.errors(), "");
     nginx.reload(&of("z:64k;"));
     assert!(nginx.errors().contains("the reload lost the counts of"));
-    nginx.reload(&of("z:64k; gabion_gossip_bind 127.0.0.1:0;"));
+    // A reload would refuse to start a quota again under another secret.
+    let short = |zone| of(zone).replace("r/w", "r/m");
+    let nginx = Nginx::start("1", &short("z:64k;"));
+    nginx.reload(&short("z:64k; gabion_gossip_bind 127.0.0.1:0;"));
     assert!(nginx.errors().contains("the counter secret has changed"));
 }
 

@@ -10,7 +10,7 @@ const REQUESTS: usize = 200;
 const PTRACE_FIX: &str =
     "allow ptrace, with `sysctl kernel.yama.ptrace_scope=1` or in the container";
 
-/// System calls of a worker for [`REQUESTS`] requests, as the kernel sees them.
+/// System calls of a worker's main thread for [`REQUESTS`] requests, as the kernel sees them.
 fn system_calls(nginx: &Nginx, path: &str, status: u16) -> usize {
     let trace = nginx.folder.0.join("strace.txt");
     let _ = fs::remove_file(&trace); // of an earlier call
@@ -21,7 +21,7 @@ fn system_calls(nginx: &Nginx, path: &str, status: u16) -> usize {
     }
     let worker = nginx.workers()[0].to_string();
     let mut strace = Command::new("strace")
-        .args(["-f", "-q", "-p", &worker, "-o"])
+        .args(["-q", "-p", &worker, "-o"])
         .arg(&trace)
         .stdin(Stdio::null())
         .spawn()
@@ -134,17 +134,19 @@ fn a_decision_makes_no_system_call() {
     }
 }
 
-/// Counts heap allocations across all processes of one nginx.
+/// Counts heap allocations in the main threads of one nginx, which serve the requests.
 const COUNTING: &str = r#"
+#define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
 #include <stddef.h>
 #include <stdlib.h>
 #include <sys/mman.h>
+#include <unistd.h>
 extern void *__libc_malloc(size_t), *__libc_calloc(size_t, size_t);
 extern void *__libc_realloc(void *, size_t), *__libc_memalign(size_t, size_t);
 static unsigned long alone, *count = &alone;
-#define COUNT() ((void) __atomic_fetch_add(count, 1, __ATOMIC_RELAXED))
+#define COUNT() ((void) __atomic_fetch_add(count, gettid() == getpid(), __ATOMIC_RELAXED))
 __attribute__((constructor)) static void begin(void) {
     const char *name = getenv("GABION_COUNT");
     void *page = mmap(0, 4096, PROT_READ | PROT_WRITE, MAP_SHARED, open(name, O_RDWR), 0);

@@ -102,8 +102,8 @@ fn a_binary_upgrade_keeps_serving() {
     let nginx = Nginx::start("daemon", &with("1m", rule));
     assert_eq!(nginx.statuses("/", 3), [200; 3]);
     let new_master = upgrade(&nginx, |_| {});
-    // The new instance has new memory and no peers, so it counts from zero.
-    assert_eq!(nginx.left("/"), 9);
+    // The new instance has new memory and no peers, so its counts come from the state file.
+    assert_eq!(nginx.left("/"), 6);
     end(&nginx, new_master);
 }
 

@@ -9,8 +9,11 @@
 //! slots. Dropping a [`Guard`] takes both steps, so no request can leak a slot. A reload may come
 //! in between, so each step runs under the policy that is active at that time.
 
+use std::sync::{Arc, Mutex, Weak};
+
 use gabion_pipeline::prices::late_cost;
 use gabion_rule::price::{Kind, Price};
+use gabion_support::sync::lock;
 
 use crate::http_request::CLIENT_CLOSED;
 use crate::in_flight::Flight;
@@ -67,7 +70,66 @@ pub(crate) fn owned_descriptor(entries: &[Entry<'_>]) -> OwnedDescriptor {
 /// What an admitted request holds. Dropping it frees the slots, charges each reservation its
 /// estimate, and charges `charge: {after: response}` rules for status 499, a client that hung up.
 #[must_use = "dropping a guard ends its request"]
-pub struct Guard(Option<Box<Running>>);
+pub struct Guard(Option<Holder>);
+
+enum Holder {
+    Sole(Box<Running>),
+    /// The request is among the [`Reservations`], so a shutdown can end it too.
+    Listed(Arc<Mutex<Running>>),
+}
+
+impl Holder {
+    #[inline]
+    fn read<R>(&self, read: impl FnOnce(&Running) -> R) -> R {
+        match self {
+            Holder::Sole(running) => read(running),
+            Holder::Listed(running) => read(&lock(running)),
+        }
+    }
+
+    #[inline]
+    fn change<R>(&mut self, change: impl FnOnce(&mut Running) -> R) -> R {
+        match self {
+            Holder::Sole(running) => change(running),
+            Holder::Listed(running) => change(&mut lock(running)),
+        }
+    }
+
+    /// Ends the request of a dropped guard. It is out of line, so that dropping an empty guard is
+    /// one comparison.
+    #[inline(never)]
+    fn abandon(mut self) {
+        self.change(Running::abandon);
+    }
+}
+
+/// The running requests that hold a reservation. An application may exit without dropping their
+/// guards, so a shutdown charges their estimates while peers and the state file can still get them.
+#[derive(Default)]
+pub(crate) struct Reservations(Mutex<Vec<Weak<Mutex<Running>>>>);
+
+impl Reservations {
+    fn list(&self, running: Running) -> Holder {
+        let running = Arc::new(Mutex::new(running));
+        let mut all = lock(&self.0);
+        // Ended requests are dropped only when the list is full, which spares each a second lock.
+        if all.len() == all.capacity() {
+            all.retain(|listed| listed.strong_count() > 0);
+            let live = all.len();
+            all.reserve(live);
+        }
+        all.push(Arc::downgrade(&running));
+        Holder::Listed(running)
+    }
+
+    /// Ends every listed request as if its guard were dropped.
+    pub(crate) fn abandon_all(&self) {
+        let all = std::mem::take(&mut *lock(&self.0));
+        for running in all.iter().filter_map(Weak::upgrade) {
+            lock(&running).abandon();
+        }
+    }
+}
 
 /// A request that still holds something, or has yet to be charged.
 struct Running {
@@ -122,14 +184,18 @@ impl Guard {
                 .any(|rule| has_cost(&policy, rule));
             needs_request = has_costs || policy.tests_status;
         }
-        Guard(Some(Box::new(Running {
+        let running = Running {
             limiter: limiter.clone(),
             flight,
             request: needs_request.then(copy_request).unwrap_or_default(),
             is_unserved: false,
             has_costs,
             status: None,
-        })))
+        };
+        Guard(Some(match &limiter.0.reservations {
+            Some(reservations) if running.flight.life.awaits_cost() => reservations.list(running),
+            _ => Holder::Sole(Box::new(running)),
+        }))
     }
 
     /// Ends the request, and charges the rules with `charge: {after: response}` for this status.
@@ -147,8 +213,8 @@ impl Guard {
     /// As [`Guard::settle`], with a cost for each rule by its name. A reservation without one is
     /// charged its estimate.
     pub fn settle_each(self, costs: &[(&str, u64)]) {
-        if let Some(running) = &self.0 {
-            running.limiter.warn_of_unknown(costs);
+        if let Some(holder) = &self.0 {
+            holder.read(|running| running.limiter.warn_of_unknown(costs));
         }
         self.end(
             200,
@@ -183,7 +249,8 @@ impl Guard {
 
     #[inline]
     pub(super) fn has_costs(&self) -> bool {
-        self.0.as_ref().is_some_and(|running| running.has_costs)
+        let holder = self.0.as_ref();
+        holder.is_some_and(|holder| holder.read(|running| running.has_costs))
     }
 
     /// Gives the response's status to the rules, and returns whether the request still holds
@@ -191,22 +258,24 @@ impl Guard {
     #[doc(hidden)]
     #[inline]
     pub fn respond(&mut self, status: u16) -> bool {
-        let Some(running) = &mut self.0 else {
+        let Some(holder) = &mut self.0 else {
             return false;
         };
-        if running.has_costs {
-            running.status.get_or_insert(status);
-        } else {
-            running.respond(status, &|_| None);
-        }
-        !running.flight.is_over()
+        holder.change(|running| {
+            if running.has_costs {
+                running.status.get_or_insert(status);
+            } else {
+                running.respond(status, &|_| None);
+            }
+            !running.flight.is_over()
+        })
     }
 
     /// Says whether the request is still held back, so that a hang-up costs no estimate.
     #[cfg(feature = "tower")]
     pub(crate) fn set_unserved(&mut self, is_unserved: bool) {
-        if let Some(running) = &mut self.0 {
-            running.is_unserved = is_unserved;
+        if let Some(holder) = &mut self.0 {
+            holder.change(|running| running.is_unserved = is_unserved);
         }
     }
 
@@ -225,9 +294,8 @@ impl Guard {
     #[doc(hidden)]
     #[inline]
     pub fn awaits_status(&self) -> bool {
-        self.0
-            .as_ref()
-            .is_some_and(|running| running.flight.life.awaits_status())
+        let holder = self.0.as_ref();
+        holder.is_some_and(|holder| holder.read(|running| running.flight.life.awaits_status()))
     }
 
     /// Ends the request. `is_unserved` says that no upstream received it, so a reservation is
@@ -236,17 +304,14 @@ impl Guard {
     /// Unstable.
     #[doc(hidden)]
     pub fn end(mut self, status: u16, is_unserved: bool, costs: Costs<'_>, late: Late<'_>) {
-        if let Some(mut running) = self.0.take() {
-            running.end(status, is_unserved, costs, late);
+        if let Some(mut holder) = self.0.take() {
+            holder.change(|running| running.end(status, is_unserved, costs, late));
         }
     }
 }
 
 impl Running {
-    /// Ends the request of a dropped guard. It is out of line, so that dropping an empty guard is
-    /// one comparison.
-    #[inline(never)]
-    fn abandon(mut self: Box<Self>) {
+    fn abandon(&mut self) {
         self.end(CLIENT_CLOSED, self.is_unserved, &|_, _| None, &|_| None);
     }
 
@@ -322,8 +387,8 @@ fn with_status<'e>(descriptor: &'e OwnedDescriptor, status: &'e str) -> Vec<Entr
 impl Drop for Guard {
     #[inline]
     fn drop(&mut self) {
-        if let Some(running) = self.0.take() {
-            running.abandon();
+        if let Some(holder) = self.0.take() {
+            holder.abandon();
         }
     }
 }
