@@ -258,7 +258,7 @@ fn a_release_finds_its_lease_after_all_members_have_stopped() {
 // spec: slt-12
 #[test]
 fn a_lease_that_nobody_can_take_over_is_charged_its_estimate() {
-    let mut holder = Member::start_gossiping(RULES);
+    let mut holder = Member::start_gossiping(&format!("storage: {{state_file: off}}\n{RULES}"));
     let peer = Member::start_gossiping(
         "limits: [{name: late, domain: d, rate: 100r/mo, descriptors: [{key: both}]}]",
     );

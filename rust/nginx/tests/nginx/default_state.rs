@@ -1,4 +1,5 @@
 //! The state file that nginx keeps if no directive names one, and changes of the counter secret.
+#![allow(clippy::unwrap_used)] // a test fails by panicking
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -53,7 +53,7 @@ impl Lifecycle {
             };
             let table = host.counters(check.zone);
             let plan = table.and_then(|table| table.plan(check.index));
-            let is_refund = due < paid && plan.is_some_and(|p| still_counts(&p, paid_ns, now_ns));
+            let is_refund = due < paid && plan.is_some_and(|p| still_counts(p, paid_ns, now_ns));
             if due > paid || is_refund {
                 let mut batch = Batch::default();
                 batch.checks.push(Check {

@@ -46,6 +46,7 @@ impl Shared<'_> {
         let mut config = json!({
             "envoy_bind": at.service,
             "admin_bind": at.admin,
+            "admin_token_file": "../token",
             "response_headers": "off",
             "gossip": {"bind": at.gossip, "cluster_id": CLUSTER, "auth_key_file": "../keys"},
             "discovery": {"static": self.peers},
