@@ -30,9 +30,14 @@ def read_targets(version: str) -> dict[str, Target]:
         def visit_Name(self, node: ast.Name) -> ast.Constant:
             return ast.Constant(names[node.id])
 
+        def visit_BinOp(self, node: ast.BinOp) -> ast.Constant:
+            return ast.Constant(self.visit(node.left).value + self.visit(node.right).value)
+
     targets = {}
     for statement in ast.parse((ROOT / "images/BUILD.bazel").read_text(encoding="utf-8")).body:
         match statement:
+            case ast.Assign([ast.Name(name)], ast.Constant(str(text))):
+                names[name] = text
             case ast.Expr(ast.Call(ast.Name("oci_layer" | "oci_image"), _, keywords)):
                 target = {str(keyword.arg): ast.literal_eval(Constants().visit(keyword.value))
                           for keyword in keywords}
@@ -73,10 +78,12 @@ def configuration(image: Target) -> dict[str, Any]:
         "config": {
             "Cmd": image.get("cmd"),
             "Entrypoint": image["entrypoint"],
+            "Env": image.get("env", []),
             "ExposedPorts": {port: {} for port in image.get("ports", [])},
             "Labels": image["labels"],
             "StopSignal": image.get("stop_signal", "SIGTERM"),
             "User": image["user"],
+            "Volumes": {path: {} for path in image.get("volumes", [])},
             "WorkingDir": "/",
         },
     }

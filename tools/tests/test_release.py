@@ -249,3 +249,7 @@ class Images(unittest.TestCase):
             self.assertEqual(config["Labels"]["org.opencontainers.image.version"], "1.2.3")
             self.assertTrue(os.access(f"{root}{config['Entrypoint'][0]}", os.X_OK), name)
             self.assertIn(config["User"], (root / "etc/passwd").read_text())
+            if name != "envoy-module":
+                self.assertEqual(config["Env"], ["STATE_DIRECTORY=/var/lib/gabion"])
+                self.assertEqual(config["Volumes"], {"/var/lib/gabion": {}})
+                self.assertTrue((root / "var/lib/gabion").is_dir(), name)
