@@ -244,7 +244,6 @@ fn defaults() -> BTreeMap<&'static str, String> {
             "gabion_storage_max_descriptor_bytes",
             short(settings.descriptor_bytes_max),
         ),
-        ("gabion_state_file", on(settings.state_file().is_some())),
         (
             "gabion_state_interval",
             format!("{:?}", gabion::driver::StateFile::new("", None).interval),

@@ -238,6 +238,8 @@ mod tests {
     fn an_unhurried_driver_polls_four_times_a_second_unless_it_has_work_left() {
         let allowance = Allowance::default();
         let mut schedule = PollSchedule::default();
+        // A new allowance counts as spent until the first poll renews it.
+        schedule.start_poll(&allowance, 0, 0);
         for (proposed_ns, expected_ns) in [(POLL_MIN_NS, 250_000_000), (0, 0)] {
             schedule.start_poll(&allowance, 0, 0);
             schedule.end_unhurried_poll(proposed_ns);

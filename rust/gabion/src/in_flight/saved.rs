@@ -133,8 +133,10 @@ mod tests {
         assert_eq!(take(&directory.join("stat")), []);
         assert_eq!(take(&state), parcels);
         assert_eq!(take(&state), []);
-        assert!(with_suffix(&damaged, ".rejected").exists());
-        assert!(!write(&directory.join("missing/state"), &parcels));
+        let rejected = with_suffix(&damaged, ".rejected");
+        assert!(rejected.exists());
+        assert!(write(&directory.join("missing/state"), &parcels));
+        assert!(!write(&rejected.join("state"), &parcels));
         fs::remove_dir_all(directory).unwrap();
     }
 }
