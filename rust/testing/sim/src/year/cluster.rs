@@ -205,6 +205,10 @@ impl Cluster {
             self.world.replace(member, 0);
         } else {
             self.world.restart(member, 0, false, 0);
+            // Discovery may have dropped it meanwhile, and peers ignore a host that is not listed.
+            for index in 0..self.world.members() {
+                self.world.update_peers(index);
+            }
         }
         self.await_ready(&[member]);
     }
