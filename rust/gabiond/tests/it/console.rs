@@ -350,7 +350,7 @@ fn what_keeps_limits_from_working_is_found() {
     wait_for("the difference", || {
         findings(&one, "warnings").contains("the configuration differs at 127.0.0.1")
     });
-    other.reload(&RULES.replace("{key: user}", "{key: usr}"));
+    other.reload(&other.config().replace("{key: user}", "{key: usr}"));
     wait_for("the split", || {
         findings(&one, "warnings").contains("counts and bans of user are not shared with 127.")
     });

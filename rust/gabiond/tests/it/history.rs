@@ -51,7 +51,7 @@ fn any_member_tells_who_was_refused_where_through_a_reset_and_a_reload() {
     other.hit("d*3 user=bob");
     other.hit_times("d*2 t=ann", 2);
     one.post("/reset?limiter=user");
-    other.reload(&RULES.replace("burst: 2", "burst: 9"));
+    other.reload(&other.config().replace("burst: 2", "burst: 9"));
     let found = past(asked, "key=ann");
     let mut spells = fields(&found["keys"], &["rule", "key", "what", "count", "limit"]);
     spells.as_array_mut().unwrap().sort_by_key(Value::to_string);

@@ -79,8 +79,9 @@ fn server(node: &Node, ideal: &Ideal, backend: SocketAddr) -> String {
         .limit_conn
         .map(|own| format!("gabion_limit_conn conn {own};"));
     let conn = conn.unwrap_or_default();
+    // A location that checks a password keeps its limits, which would count the oracle's own calls.
     let admin = if site.admin_inherits {
-        ""
+        "auth_request off;"
     } else {
         "gabion off;"
     };
