@@ -184,6 +184,15 @@ impl<'a, A: Admin> Meters<'a, A> {
         }
     }
 
+    /// What is still loading is noted first, since it may arrive while the rows are read.
+    fn gaps_before_rows(&self, limits: &[Limit<'_, A::Mem>]) -> Gaps {
+        let mut gaps = self.gaps();
+        for limit in limits {
+            gaps.of_loading(self.admin, limit);
+        }
+        gaps
+    }
+
     /// Adds the reasons why the rows of these rules may be incomplete.
     fn add_gaps(
         &self,
@@ -250,11 +259,7 @@ impl<'a, A: Admin> Meters<'a, A> {
         let offset: usize = query.number("offset")?.unwrap_or(0);
         let next = offset.saturating_add(PAGE_KEYS);
         let limits = self.limits(query)?;
-        // What is still loading is noted first, since it may arrive while the rows are read.
-        let mut gaps = self.gaps();
-        for limit in &limits {
-            gaps.of_loading(self.admin, limit);
-        }
+        let mut gaps = self.gaps_before_rows(&limits);
         let selected = Vec::from_iter(limits.iter().filter_map(|limit| limit.rule));
         let customers = Customers::of_rules(self.lookups(), &selected, name)?;
         let limits = limits.into_iter();
