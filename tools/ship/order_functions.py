@@ -115,7 +115,11 @@ def record(envoy: str, modules: str, folder: Path) -> str:
             text = configuration(port, cluster + POLICY.replace("FOLDER", str(folder)))
             options = ["--config-yaml", text, "--disable-hot-restart", "--log-level", "error"]
             command = [*wrapper, envoy, *options]
-            environment = {**os.environ, "ENVOY_DYNAMIC_MODULES_SEARCH_PATH": modules}
+            environment = {
+                **os.environ,
+                "ENVOY_DYNAMIC_MODULES_SEARCH_PATH": modules,
+                "STATE_DIRECTORY": str(folder / f"state-{port}"),
+            }
             process = running.enter_context(subprocess.Popen(command, env=environment))
             running.callback(process.terminate)
             connections.append(connect(port, process))
