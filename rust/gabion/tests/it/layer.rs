@@ -58,7 +58,8 @@ impl<F: Fn() -> B, B> Service<Request<String>> for Answer<F> {
 #[tokio::test]
 async fn a_banned_network_is_denied_by_the_layer_and_by_a_check() {
     let limiter = limiter("rate: 9r/d, burst: 9");
-    let (disk, token) = (gabion_testkit::Scratch::new(), "0123456789abcdef");
+    let disk = gabion_testkit::Scratch::new();
+    let token = "0123456789abcdef";
     let ban = Request::post("/ban?client=203.0.113.0/24&for=1h").header("gabion-token", token);
     let admin = limiter.admin().token_file(disk.file("token", token));
     let mut admin = admin.unwrap();

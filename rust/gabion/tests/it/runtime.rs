@@ -227,7 +227,8 @@ async fn call(admin: &mut AdminService, line: &str, token: &str) -> (u16, Value)
 // spec: ban-15, ban-16
 #[tokio::test]
 async fn the_admin_api_names_a_client_only_to_a_reader_with_the_token() {
-    let (disk, token) = (Scratch::new(), "0123456789abcdef");
+    let disk = Scratch::new();
+    let token = "0123456789abcdef";
     let builder = Limiter::builder(policy(&["name: a, burst: 1"]));
     let limiter = builder.sample_keys().show_credentials().build().unwrap();
     assert!(limiter.check_key("ann").is_allowed() && !limiter.check_key("ann").is_allowed());
@@ -333,7 +334,8 @@ fn a_console_below_a_prefix_lists_the_keys_of_a_peer() {
     joined.peers.listed.push(address.parse().unwrap());
     let asked = builder().cluster(joined).build().unwrap();
     assert!((0..64).all(|_| serving.check_key("elsewhere").is_allowed()));
-    let (disk, token) = (Scratch::new(), "0123456789abcdef");
+    let disk = Scratch::new();
+    let token = "0123456789abcdef";
     let admin = asked.admin().token_file(disk.file("token", token));
     let mut router = axum::Router::new().nest_service("/ops", admin.unwrap());
     let mut get = |path| {

@@ -24,7 +24,8 @@ fn one_sided(key_file: Option<&str>) -> Net {
 
 /// Whether member 0 learns of the hits that member 1 counts now under a new key.
 fn hears(net: &mut Net) -> bool {
-    let (key, epoch) = (key(net.now), net.epoch(&minute()));
+    let key = key(net.now);
+    let epoch = net.epoch(&minute());
     net.own(1, 0, key, epoch, 40);
     net.run(SECOND);
     net.total(0, 0, key, epoch) == 40

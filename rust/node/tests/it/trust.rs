@@ -244,7 +244,8 @@ fn an_unproven_source_gets_at_most_three_times_what_it_sent() {
     let mut net = Net::mesh(6, 2, &[minute()]);
     net.run(SECOND);
     let mut r = crate::net::Rng(3);
-    let (mut sent, victim) = (0, SocketAddr::new(addr(1).ip(), 99));
+    let mut sent = 0;
+    let victim = SocketAddr::new(addr(1).ip(), 99);
     net.tap.clear();
     for i in 0..2_000u64 {
         let bytes = if r.below(2) == 0 {

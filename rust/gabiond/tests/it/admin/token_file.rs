@@ -104,7 +104,8 @@ limits:
 
 #[test]
 fn the_members_of_one_user_share_a_private_token_that_only_this_user_s_commands_find() {
-    let (home, stranger) = (Scratch::new(), Scratch::new());
+    let home = Scratch::new();
+    let stranger = Scratch::new();
     let state = home.0.join("state");
     let first = denying(&state);
     let secret = secret_in(&state);

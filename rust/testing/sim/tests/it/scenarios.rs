@@ -231,7 +231,8 @@ fn rollout_with_stale_dns(waits: bool) -> u64 {
     while world.member(1).pump.phase() <= Phase::Warm {
         world.run_for(100 * MS);
         if world.now_ns() == listed_ns {
-            let (member, none) = (0, false);
+            let member = 0;
+            let none = false;
             world.apply(Fault::Peers { member, none });
         }
     }

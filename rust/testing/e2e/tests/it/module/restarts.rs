@@ -21,7 +21,8 @@ fn with_state_file(dir: &Scratch) -> String {
 
 #[test]
 fn a_state_file_keeps_counts_over_a_restart() {
-    let (backend, dir) = (Backend::start(), Scratch::new());
+    let backend = Backend::start();
+    let dir = Scratch::new();
     for remaining in [[9, 8], [7, 6], [5, 4]] {
         let mut proxy = backend.plain(&(with_state_file(&dir) + &allowing(10)));
         assert_eq!([0; 2].map(|_| proxy.remaining("ann")), remaining);
@@ -32,7 +33,8 @@ fn a_state_file_keeps_counts_over_a_restart() {
 
 #[test]
 fn a_request_that_a_stop_cuts_off_pays_its_estimate() {
-    let (backend, dir) = (Backend::start(), Scratch::new());
+    let backend = Backend::start();
+    let dir = Scratch::new();
     let rule = per_user("rate: 10r/d, burst: 1000, reserve: true");
     let yaml = format!("estimate: 300\n{}{rule}", with_state_file(&dir));
     let mut held = Held::start(&yaml);
@@ -132,7 +134,8 @@ fn assert_logged_before_serving(proxy: &Proxy, event: &str) {
 
 #[test]
 fn a_hot_restart_hands_over_counts_by_the_state_file() {
-    let (backend, dir) = (Backend::start(), Scratch::new());
+    let backend = Backend::start();
+    let dir = Scratch::new();
     let new = hot_restart(&backend, &with_state_file(&dir));
     assert_logged_before_serving(&new, "state_loaded");
     assert_eq!(new.remaining("ann"), 6);

@@ -87,7 +87,9 @@ impl Shared<'_> {
             location = /readyz { gabion_status ready; }\n";
         let is_zone = |rule: &&Rule| rule.present && rule.source == Source::LimitReq;
         for rule in self.rules.iter().filter(is_zone) {
-            let (name, rate, burst) = (&rule.name, rule.hits, rule.limit() - 1);
+            let name = &rule.name;
+            let rate = rule.hits;
+            let burst = rule.limit() - 1;
             let _ = writeln!(
                 http,
                 "gabion_limit_req_zone $arg_k zone={name}:1m rate={rate}r/m;"
