@@ -10,10 +10,9 @@
 //! passes their answers to `read_surveyed`. A survey asks for the peers' busiest keys, and can
 //! carry a further, encrypted question, called an *inquiry*.
 
-/// Unstable.
-#[doc(hidden)]
 pub mod inquiry;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use gabion_support::heap;
 use serde_json::Value;
 
@@ -25,22 +24,29 @@ use crate::pages::{explain, history};
 use crate::peers::{Inquiry, NO_KEYS};
 use crate::reader::Reader;
 pub use crate::service::access::{Access, CHALLENGE};
-use crate::service::error::ErrorCode;
-pub use crate::service::query::{Descriptor, parse_descriptor};
-/// Unstable.
-#[doc(hidden)]
-pub use crate::service::routes;
+pub use crate::service::error::ErrorCode;
+pub use crate::service::query::{Descriptor, QUERY_HEADER, QUERY_IN_HEADER, parse_descriptor};
 pub use crate::service::routes::INDEX;
 use crate::service::routes::Route;
-pub use crate::service::{Admin, Request, Response};
+pub use crate::service::{Admin, KeyForm, Request, Response, TOKEN_HEADER, routes};
 use crate::survey::{Asked, Survey};
+pub use crate::writes::client::CONFIRM_HINT;
 pub use crate::writes::{commands, write};
 use crate::{console, status, usage};
 
+/// The `Authorization` header for a proxy that asks for `user:password`.
+pub fn basic_authorization(user_and_password: &[u8]) -> String {
+    format!("Basic {}", BASE64_STANDARD.encode(user_and_password))
+}
+
+/// Whether answering a request can mean a wait for the peers, or a scan of the counter table.
+pub fn is_slow(request: &Request) -> bool {
+    request
+        .read_route()
+        .is_some_and(|route| route.spec().is_slow)
+}
+
 /// The headers of a response, besides its content type.
-///
-/// Unstable.
-#[doc(hidden)]
 pub fn headers(request: &Request, response: &Response) -> Vec<(&'static str, &'static str)> {
     // A cache does not know that the request's `Gabion-Token` header changes the response, so no
     // response may be stored.
@@ -56,9 +62,6 @@ pub fn headers(request: &Request, response: &Response) -> Vec<(&'static str, &'s
 }
 
 /// What the peers must be asked before a request is answered, if anything.
-///
-/// Unstable.
-#[doc(hidden)]
 pub fn question(admin: &impl Admin, request: &Request) -> Option<Asked> {
     let (question, inquiry) = match request.read_route()? {
         Route::Keys => (
@@ -89,9 +92,6 @@ pub fn read(admin: &impl Admin, request: &Request) -> Response {
 
 /// As [`read`], with the peers' answers to the [`question`], and for any reader. The `reader` says
 /// who is asking, and so whether keys are shown whole or only by their ids.
-///
-/// Unstable.
-#[doc(hidden)]
 pub fn read_surveyed(
     admin: &impl Admin,
     request: &Request,

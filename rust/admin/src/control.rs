@@ -73,9 +73,6 @@ pub struct Registry {
     all: Mutex<State>,
     /// The member's events. They are kept here because both commands and policies emit events, and
     /// both already have the registry.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub events: Arc<Events>,
 }
 

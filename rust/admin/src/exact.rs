@@ -13,8 +13,6 @@ use gabion_node::ownership::rank;
 use gabion_rule::{Key, RuleIdx, RuleTable};
 use serde_json::{Value, json};
 
-/// Unstable.
-#[doc(hidden)]
 pub use crate::exact::snapshot::{ExactReport, LimiterReport, OwnerReport};
 pub use crate::exact::snapshot::{decisions, json};
 use crate::instance::Instance;

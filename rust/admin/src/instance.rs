@@ -54,7 +54,6 @@ pub trait Instance {
     fn rule_state(&self, index: usize) -> RuleState<'_, Self::Mem>;
 
     /// When a rule last matched a request at this member, in seconds since 1970.
-    #[doc(hidden)]
     fn last_match_s(&self, _index: usize) -> Option<u64> {
         None
     }
@@ -88,9 +87,6 @@ pub trait Instance {
     }
 
     /// Its events.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     fn events(&self) -> Option<&Events> {
         None
     }

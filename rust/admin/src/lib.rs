@@ -14,15 +14,10 @@
 //!   other members.
 //! - The handlers: `writes` for the POST routes, and `pages`, `usage` and `console` for the GET
 //!   routes.
-//! - The entry points: [`api`] routes a request to its handler, and [`adapter`] collects what only
-//!   Gabion's own adapters call.
-//!
-//! Unstable. Use the crate `gabion`, which re-exports the items that stay compatible.
+//! - The entry point: [`api`] routes a request to its handler.
 
-#![doc(hidden)]
 #![forbid(unsafe_code)]
 
-pub mod adapter;
 pub mod api;
 mod console;
 pub mod control;

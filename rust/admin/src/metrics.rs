@@ -16,7 +16,7 @@ mod rules;
 
 use std::fmt;
 
-use gabion_driver::internal::GossipStatus;
+use gabion_driver::GossipStatus;
 use gabion_observe::sampling::{BOUNDS_NS, Samples};
 use gabion_pipeline::stats::Cause;
 use gabion_table::TableStats;

@@ -19,7 +19,7 @@ pub(crate) mod traffic;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use gabion_driver::internal::Gap;
+use gabion_driver::Gap;
 use gabion_observe::history::Ranking;
 use gabion_observe::seal::{decrypt, encrypt};
 use gabion_rule::{Key, KeyHasher};

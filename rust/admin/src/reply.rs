@@ -21,6 +21,9 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 
+pub use crate::pages::history::{Past, PastGap, Spell};
+pub use crate::peers::networks::{BusyNetwork, NetworkList};
+
 /// Any reply whose status is not 200.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Failure {

@@ -44,7 +44,7 @@ const FORWARDED: [&str; 6] = [
 const HOPS_MAX: usize = 4;
 
 /// Carries the token where a proxy's password takes up `Authorization`.
-pub(crate) const TOKEN_HEADER: &str = "gabion-token";
+pub const TOKEN_HEADER: &str = "gabion-token";
 
 /// What the admin API needs from an adapter.
 pub trait Admin: Instance {
@@ -67,55 +67,45 @@ pub trait Admin: Instance {
         gabion_observe::sampling::text::unescape(value)
     }
 
-    /// Unstable. What the console calls this kind of member, such as `nginx`.
-    #[doc(hidden)]
+    /// What the console calls this kind of member, such as `nginx`.
     fn program(&self) -> &'static str {
         "Gabion"
     }
 
-    /// Unstable. Whether a rule's only entry holds a credential, although its name does not say so.
-    #[doc(hidden)]
+    /// Whether a rule's only entry holds a credential, although its name does not say so.
     fn has_secret_key(&self, _rule: usize) -> bool {
         false
     }
 
-    /// Unstable. What requests have as an entry of a rule's key, if its name does not say that.
-    #[doc(hidden)]
+    /// What requests have as an entry of a rule's key, if its name does not say that.
     fn key_form(&self, _rule: usize, _key: &[u8]) -> Option<KeyForm> {
         None
     }
 
-    /// Unstable. Whether some location applies the rule with `limit` in place of the rule's own
+    /// Whether some location applies the rule with `limit` in place of the rule's own
     /// limit. In nginx, each location can give a zone another burst or number of connections.
-    #[doc(hidden)]
     fn is_limit_of_location(&self, _rule: usize, _limit: u32) -> bool {
         false
     }
 
-    /// Unstable. The proxies that the adapter itself trusts to name their clients.
-    #[doc(hidden)]
+    /// The proxies that the adapter itself trusts to name their clients.
     fn trusted_proxies(&self) -> &[Network] {
         &[]
     }
 
     /// Why its configuration keeps a command about a network from some requests, if it does.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     fn why_clients_are_missed(&self) -> Option<String> {
         None
     }
 
-    /// Unstable. Whether it remembers the denials of all rules. By default it does so only if it
+    /// Whether it remembers the denials of all rules. By default it does so only if it
     /// samples keys.
-    #[doc(hidden)]
     fn records_denials(&self) -> bool {
         self.samples().is_some_and(|all| all.keys.is_some())
     }
 
-    /// Unstable. Whether an address in a rule's key is the client's address, so that a ban of that
+    /// Whether an address in a rule's key is the client's address, so that a ban of that
     /// client stops the key's requests.
-    #[doc(hidden)]
     fn counts_by_client(&self, rule: usize) -> bool {
         has_client_in_key(self.rules(), rule)
     }
@@ -207,9 +197,6 @@ impl Request {
     /// Notes an address that the request came from, so that the operator must confirm a ban which
     /// covers that address. It is appended to the query, where the handler of such commands reads
     /// it.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn note_operator(&mut self, address: IpAddr) {
         if self.is_write() && self.names_client() {
             self.query += &format!("&operator={address}");

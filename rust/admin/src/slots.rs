@@ -22,9 +22,6 @@ pub struct Usage {
     /// The slots in use for each rule. They are summed once, when a page first needs them.
     totals: OnceLock<BTreeMap<u64, u64>>,
     /// How many leases have ended in each way; `None` unless the adapter gives out leases.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub leases: Option<[u64; LEASE_RESULTS.len()]>,
 }
 

@@ -236,3 +236,12 @@ fn counts(counts: RuleCounts) -> Counts {
         left_out: reasons.zip(counts.left_out).collect(),
     }
 }
+
+/// Returns a function that gives the status of the rule at an index, masked for `reader`.
+///
+/// The status is that of [`rule`]. The state of the rules with `pace: exact` has to
+/// be parsed from JSON, so it is read once here, and not once for each rule.
+pub fn rule_statuses(instance: &impl Instance, reader: Reader) -> impl Fn(usize) -> Option<Value> {
+    let exact = ExactReport::of(instance);
+    move |index| rule_for(instance, exact.as_ref(), index, reader)
+}

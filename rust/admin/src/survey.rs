@@ -15,14 +15,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use gabion_driver::internal::{Gap, GossipStatus, Reporter};
-pub use gabion_driver::internal::{Responder, Survey};
+use gabion_driver::{Gap, GossipStatus, Reporter};
+pub use gabion_driver::{Responder, Survey};
 use gabion_observe::sampling::Samples;
 use gabion_observe::seal::seal;
 use gabion_rule::KeyHasher;
 use gabion_rule::secret::UNSENT;
-pub use gabion_wire::internal::Question;
-use gabion_wire::internal::{BusyKey, Parcel, Surveying};
+pub use gabion_wire::Question;
+use gabion_wire::{BusyKey, Parcel, Surveying};
 use serde_json::{Value, json};
 
 use crate::instance::Instance;

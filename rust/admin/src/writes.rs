@@ -44,8 +44,7 @@ mod decree;
 mod key;
 mod reset;
 
-use gabion_driver::internal::GossipStatus;
-use gabion_driver::{DriverHandle, OrderError};
+use gabion_driver::{DriverHandle, GossipStatus, OrderError};
 use gabion_rule::Share;
 use gabion_rule::manual::Kind;
 use gabion_support::prose::listed;

@@ -113,9 +113,6 @@ impl GcraPlan {
     ///
     /// A dry run of a rule with a queue needs this, since it keeps the hits that would wait as
     /// debt.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn with_backlog(self, backlog_ns: u64) -> GcraPlan {
         let most = u64::from(u32::MAX) << self.tick_shift;
         GcraPlan {
@@ -140,9 +137,6 @@ impl GcraPlan {
     /// The same bucket for a rule with tiers, whose rate depends on the request. Each key takes a
     /// second row of the table, a *marker* that records under which tier its debt was counted.
     /// spec: bkt-15
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn with_markers(self) -> GcraPlan {
         GcraPlan {
             rows_per_key: 2,
@@ -151,9 +145,6 @@ impl GcraPlan {
     }
 
     /// The rows of the table that a key takes while it stays in one tier.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn rows_per_key(&self) -> u64 {
         self.rows_per_key.into()
     }

@@ -119,7 +119,6 @@ impl Shown {
 
     /// As [`Shown::remaining`], for a `limit` that may need more than 32 bits. The fields of a
     /// `Reading` stop at `u32::MAX`, so the caller passes the full limit.
-    #[doc(hidden)]
     #[inline]
     pub fn remaining_of(&self, limit: u64) -> u64 {
         match self.remaining() {
@@ -165,7 +164,6 @@ pub fn headers<E>(
 ///
 /// # Errors
 /// As [`headers`].
-#[doc(hidden)]
 #[inline(always)]
 pub fn full_headers<E>(
     families: Families,

@@ -13,18 +13,13 @@
 
 mod calendar;
 mod divide;
-#[doc(hidden)]
 pub mod exact;
 mod gcra;
 pub mod headers;
 pub mod limits;
 mod pacing;
-/// Unstable.
-#[doc(hidden)]
 pub mod period;
 mod plan;
-/// Unstable.
-#[doc(hidden)]
 pub mod queue;
 #[cfg(test)]
 mod tests;

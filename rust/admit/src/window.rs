@@ -93,13 +93,11 @@ impl WindowPlan {
     }
 
     /// The same window, counted in units of this many hits.
-    #[doc(hidden)]
     pub fn with_unit(self, unit: u32) -> WindowPlan {
         WindowPlan { unit, ..self }
     }
 
     /// See [`WindowPlan::with_unit`].
-    #[doc(hidden)]
     pub fn unit(&self) -> u32 {
         self.unit
     }
@@ -107,7 +105,6 @@ impl WindowPlan {
     /// Subtracts *refunds*, which are hits that were given back, from hits, both by age. A refund
     /// cancels the latest hits that are not younger than itself, so it stops counting when they do.
     /// With hits of `[2, 5]`, a refund of 3 at age 0 leaves `[0, 4]`. spec: bud-5
-    #[doc(hidden)]
     pub fn cancel(&self, by_age: &mut [u64], refunds: &[u64]) {
         let mut left = 0;
         for (hits, refunded) in by_age.iter_mut().zip(refunds) {

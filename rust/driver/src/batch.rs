@@ -6,7 +6,7 @@
 
 use std::net::SocketAddr;
 
-use gabion_node::internal::canonical;
+use gabion_node::canonical;
 use gabion_wire::MAX_FRAME_BYTES;
 use quinn_udp::RecvMeta;
 

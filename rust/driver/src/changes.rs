@@ -53,8 +53,7 @@ mod tests {
     use gabion_rule::manual::{Kind, Manual, Topic};
     use gabion_rule::{Key, Share};
     use gabion_table::Table;
-    use gabion_wire::internal::FormerKey;
-    use gabion_wire::{KeyReset, Origin, Retirement, Tombstone};
+    use gabion_wire::{FormerKey, KeyReset, Origin, Retirement, Tombstone};
 
     use super::*;
     use crate::tests::rule;

@@ -22,7 +22,7 @@ use gabion_pump::Counters;
 use gabion_rule::attributes::Attributes;
 use gabion_rule::{CounterIdentity, Key, KeyHasher, RuleIdx, Share};
 use gabion_table::SubSpec;
-use gabion_wire::internal::Question;
+use gabion_wire::Question;
 use serde_json::json;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
@@ -77,17 +77,11 @@ impl DriverHandle {
 
     /// The latest snapshot, for a thread that polls and must not wait. If that snapshot is old,
     /// this asks the driver for a new one, which the next call gets.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn poll_snapshot(&self) -> Arc<DriverSnapshot> {
         self.shared.snapshots.fresh(0, || self.rouse())
     }
 
     /// The latest snapshot, without waking the driver. It can be about two seconds old.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn latest_snapshot(&self) -> Arc<DriverSnapshot> {
         self.shared.snapshots.latest()
     }
@@ -179,13 +173,11 @@ impl DriverHandle {
     }
 
     /// The connection to the owners of exact keys.
-    #[doc(hidden)]
     pub fn exact(&self) -> ExactLink {
         self.exact.clone()
     }
 
     /// The gossip thread's event loop. Its tasks run between turns, and must not block.
-    #[doc(hidden)]
     pub fn event_loop(&self) -> &tokio::runtime::Handle {
         &self.runtime
     }
@@ -204,9 +196,6 @@ impl DriverHandle {
     /// Declares that the member counts no more hits, and that no other driver follows this one.
     /// Call it before [`DriverHandle::shutdown`], so that the peers' usage exports (reports for
     /// billing) do not list this member's counts as missing.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn stop_counting(&self) {
         // Relaxed: the loop reads it after the signal to stop, which has its own lock.
         self.shared.is_last.store(true, Ordering::Relaxed);
@@ -253,60 +242,39 @@ impl DriverHandle {
 
     /// Describes the adapter to the *monitor*, which logs lasting faults of gossip. Its advice uses
     /// the adapter's names of the settings.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_hosting(&self, hosting: Hosting) {
         self.shared.hosting.store(Arc::new(hosting));
     }
 
     /// Whether the table has the counts of the peers that answer, or the wait for them is over.
     /// Unlike `is_caught_up`, this does not say that the member is ready for traffic. spec: rep-16
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn is_warm(&self) -> bool {
         self.shared.warm.load(Ordering::Acquire)
     }
 
     /// What has kept limits from being shared for some time, with its remedy.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn problem(&self) -> Option<String> {
         self.shared.problem.load().as_deref().cloned()
     }
 
     /// Sets the callback that gives this member's busiest keys when a peer asks for them. Until
     /// then the driver answers that it has no samples.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_reporter(&self, reporter: Arc<Reporter>) {
         self.shared.reporter.store(Some(reporter));
     }
 
     /// Sets the callback that replies to *inquiries*: the encrypted questions of a peer's admin
     /// API, which the driver does not read. Until then its replies are empty.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_responder(&self, responder: Arc<Responder>) {
         self.shared.responder.store(Some(responder));
     }
 
     /// Has the driver call `ticker` about once a second or more often, when it is awake anyway.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_ticker(&self, ticker: Box<dyn Fn() + Send + Sync>) {
         self.shared.ticker.store(Some(Arc::new(ticker)));
     }
 
     /// Has the driver call `listener` for every key reset that it knows, and for each later one.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_reset_listener(&self, listener: ResetListener) {
         self.shared.reset_listener.store(Some(Arc::new(listener)));
         self.rouse();
@@ -314,9 +282,6 @@ impl DriverHandle {
 
     /// Asks the peers for their busiest keys, and also sends them `inquiry` unless that is empty.
     /// `None` if gossip is not running, or too many callers wait.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub async fn survey(&self, question: Question, inquiry: Vec<u8>) -> Option<Survey> {
         let (answer, answered) = oneshot::channel();
         let caller = Caller {
@@ -331,27 +296,18 @@ impl DriverHandle {
     /// Has the driver compare the *lookups* among these attributes with those of its peers, and
     /// report differences. A lookup is a list that maps one value to another, such as API keys to
     /// plans.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_attributes(&self, attributes: Attributes) {
         self.shared.attributes.store(Arc::new(attributes));
     }
 
     /// Lets the updates of the rules with these digests (hashes of their settings) wait longer
     /// under heavy load.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_deferrable(&self, digests: BTreeSet<u64>) {
         self.shared.deferrable.store(Arc::new(digests));
     }
 
     /// Has the driver replicate and save the names of customers. Usage exports need them, because
     /// counters hold only hashes.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_billing(&self, billing: Box<dyn Billing>) {
         let shared = self.shared.billing.lock();
         *shared.unwrap_or_else(std::sync::PoisonError::into_inner) = Some(billing);
@@ -361,9 +317,6 @@ impl DriverHandle {
 
     /// Adds the lookup differences, the state of exports and the largest limits to the JSON of a
     /// [`DriverSnapshot`], which has no fields for them.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn complete_status(&self, status: &mut serde_json::Value) {
         let shared = &self.shared;
         status["lookup_differences"] = json!(**shared.lookup_differences.load());
@@ -372,17 +325,11 @@ impl DriverHandle {
     }
 
     /// Whether it has been told to stop, and so may not read the table again.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn is_stopping(&self) -> bool {
         *self.stop.borrow()
     }
 
     /// Has the driver read the table now.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn rouse(&self) {
         self.shared.waker.rouse();
     }
@@ -390,9 +337,6 @@ impl DriverHandle {
     /// Lets the driver suspend its frequent polling while requests are rare, although other
     /// processes serve them, as in nginx. Those processes wake it through the bell, which is a
     /// pipe. From now on, every request must be passed to [`Bell::note_request`].
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn listen_to(&self, bell: &'static Bell) {
         let waker = Arc::clone(&self.shared.waker);
         self.runtime.spawn(async move {

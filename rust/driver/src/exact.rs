@@ -21,8 +21,7 @@ use arc_swap::ArcSwap;
 use gabion_admit::exact::Ruling;
 use gabion_node::ownership::{ExactStatus, PARKED_MAX};
 use gabion_node::{Node, Now};
-use gabion_pump::internal::{Instruction, Lessor};
-use gabion_pump::{Command, Counters, Grants, Pump};
+use gabion_pump::{Command, Counters, Grants, Instruction, Lessor, Pump};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 /// How long after a command or a message the loop avoids blocking its thread. A blocked thread
@@ -114,17 +113,11 @@ impl ExactLink {
     }
 
     /// Queues an instruction. Returns false if the driver has ended.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn instruct(&self, instruction: Instruction) -> bool {
         self.push(Queued::Instruction(instruction), false)
     }
 
     /// Gives the driver access to the adapter's leases.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn lend(&self, lessor: Box<dyn Lessor + Send>) {
         self.push(Queued::Lessor(lessor), false);
     }

@@ -11,10 +11,10 @@
 //! that has timed out and is no longer listed may still be counting behind a network partition, so
 //! it is missing for an hour too. Such a peer has *vanished*.
 //!
-//! The gossip state machine (the *node*) reports each peer as a `Source`, whose `Standing` says
-//! whether this member has the peer's counts. A link is *caught up* once the counts that the peer
-//! already had have arrived. A peer announces its *leave* whenever its gossip shuts down, and its
-//! *stop* only if it has also handed over all its counts and will count no more.
+//! The gossip state machine (the *node*) reports each peer as a `Source`, whose `SourceStanding`
+//! says whether this member has the peer's counts. A link is *caught up* once the counts that the
+//! peer already had have arrived. A peer announces its *leave* whenever its gossip shuts down, and
+//! its *stop* only if it has also handed over all its counts and will count no more.
 //!
 //! For each peer this keeps the time up to which its counts have arrived. For a rule's previous
 //! period, such as yesterday for a daily quota, a peer is missing only if it was not caught up at
@@ -26,9 +26,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
-use gabion_node::internal::{Source, Standing};
-use gabion_node::{Node, Now};
-use gabion_wire::internal::RELEASE_WITH_NAMES;
+use gabion_node::{Node, Now, Source, SourceStanding};
+use gabion_wire::RELEASE_WITH_NAMES;
 
 use crate::status::{Departure, ExportStatus, FormerKeys, Lag, PeerBehind};
 
@@ -97,7 +96,7 @@ pub trait Billing: Send {
 pub(crate) fn earlier_peers(node: &Node, now: Now) -> Option<usize> {
     let mut count = 0;
     for source in node.sources(now) {
-        if source.standing == Standing::CatchingUp {
+        if source.standing == SourceStanding::CatchingUp {
             return None;
         }
         count += usize::from(source.is_up && source.release < RELEASE_WITH_NAMES);
@@ -123,7 +122,7 @@ impl Peer {
     fn of(source: Source, before: Option<Peer>, now: Now) -> Peer {
         let was_up = before.is_some_and(|before| before.source.is_up);
         let has_vanished = match before {
-            _ if source.is_up || source.standing == Standing::Stopped => false,
+            _ if source.is_up || source.standing == SourceStanding::Stopped => false,
             // The link has just gone down: by a timeout if the silence was long, or else by a
             // leave.
             _ if was_up => source.silent_ns >= LEAVE_SILENCE_NS,
@@ -131,12 +130,12 @@ impl Peer {
             None => false,
         };
         let through_ns = match source.standing {
-            Standing::Current | Standing::EarlierRelease => {
+            SourceStanding::Current | SourceStanding::EarlierRelease => {
                 let behind_ns = source.silent_ns.min(DELIVERY_NS);
                 now.cluster_ns.saturating_sub(behind_ns)
             }
             // A stopped peer counts nothing more, so its counts stay complete.
-            Standing::Stopped => now.cluster_ns,
+            SourceStanding::Stopped => now.cluster_ns,
             // Its counts are not known to be complete now, so the time does not advance.
             _ => before.map_or(0, |before| before.through_ns),
         };
@@ -155,7 +154,7 @@ impl Peer {
             now.mono_ns.saturating_sub(self.heard_ns) >= LEAVE_SILENCE_NS && self.source.is_up;
         self.source.is_up = false;
         self.source.is_listed = false;
-        self.source.standing = Standing::Unreachable;
+        self.source.standing = SourceStanding::Unreachable;
         self
     }
 
@@ -166,11 +165,11 @@ impl Peer {
     /// secret hashes its keys differently, so its counts match no key here.
     fn lag(&self) -> Option<Lag> {
         match self.source.standing {
-            Standing::Current => None,
-            Standing::EarlierRelease => Some(Lag::EarlierRelease),
-            Standing::CatchingUp => Some(Lag::CatchingUp),
-            Standing::Unreachable | Standing::Stopped => Some(Lag::Unreachable),
-            Standing::OtherSecret => Some(Lag::OtherSecret),
+            SourceStanding::Current => None,
+            SourceStanding::EarlierRelease => Some(Lag::EarlierRelease),
+            SourceStanding::CatchingUp => Some(Lag::CatchingUp),
+            SourceStanding::Unreachable | SourceStanding::Stopped => Some(Lag::Unreachable),
+            SourceStanding::OtherSecret => Some(Lag::OtherSecret),
         }
     }
 }
@@ -232,7 +231,7 @@ impl Exports {
             Some(PeerBehind {
                 reason: peer.lag()?,
                 address: addr.to_string(),
-                has_stopped: peer.source.standing == Standing::Stopped,
+                has_stopped: peer.source.standing == SourceStanding::Stopped,
                 release: Some(peer.source.release),
                 through_unix_ms: peer.through_ns / MS_NS,
             })
@@ -261,14 +260,14 @@ impl Exports {
 mod tests {
     use super::*;
 
-    fn source(port: u16, standing: Standing, is_listed: bool, silent_s: u64) -> Source {
+    fn source(port: u16, standing: SourceStanding, is_listed: bool, silent_s: u64) -> Source {
         Source {
             addr: ([127, 0, 0, 1], port).into(),
             node: Some(port.into()),
             standing,
             release: 2,
             is_listed,
-            is_up: standing != Standing::Unreachable,
+            is_up: standing != SourceStanding::Unreachable,
             silent_ns: silent_s * SECOND_NS,
         }
     }
@@ -290,7 +289,7 @@ mod tests {
 
     #[test]
     fn a_peer_is_missing_while_it_is_listed_or_may_be_cut_off() {
-        use Standing::{Current, Unreachable};
+        use SourceStanding::{Current, Unreachable};
         let mut exports = Exports::default();
         let all = [1, 2, 3].map(|port| source(port, Current, true, 0));
         assert_eq!(look(&mut exports, 100, &all), []);

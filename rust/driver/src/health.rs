@@ -13,8 +13,7 @@
 use std::net::SocketAddr;
 
 use gabion_node::{Effect, Node, Note};
-use gabion_pump::PumpStats;
-use gabion_pump::internal::Readiness;
+use gabion_pump::{PumpStats, Readiness};
 
 use crate::limits::{CLOCK_OFFSET_WARN_NS, WARN_EVERY_NS};
 use crate::stats::RuleName;

@@ -24,7 +24,6 @@ mod error;
 mod exact;
 mod exports;
 mod health;
-pub mod internal;
 pub mod limits;
 mod lookups;
 mod memory;
@@ -46,21 +45,31 @@ mod turn;
 mod view;
 mod wake;
 
+pub use bell::Bell;
 pub use blueprint::DriverConfig;
 pub use clock::{ClusterClock, monotonic_ns, wall_clock_ns};
 pub use cluster::{ClusterId, node_id_from_seed};
 pub use driver::{DriverHandle, spawn, spawn_persistent, spawn_replaceable};
 pub use entropy::{new_incarnation, random_incarnation, random_node_id};
 pub use error::{ClusterIdError, DriverError};
-#[doc(hidden)]
 pub use exact::ExactLink;
+pub use exports::{Billing, Circumstances, KnownKeys, StateLoss};
 pub use gabion_pipeline::wake::HitWeight;
 pub use memory::{default_max_cells, memory_bound, size_tunables};
+pub use monitor::{Hosting, Terms};
 pub use orders::{OrderError, Registers, StandingOrders};
 pub use replace::{Next, Replacer};
+pub use resets::ResetListener;
+pub use state::store::{companions, create_directory, with_suffix};
 pub use state::{
-    KeySecret, Persistence, StateFault, StateFile, StateMetric, StateStatus, StatusWords,
+    KeySecret, LEASES_INFIX, Persistence, StateFault, StateFile, StateMetric, StateStatus,
+    StatusWords,
 };
 pub use stats::{DriverSnapshot, DriverStats, RuleName, RuleNames};
+pub use status::{
+    Departure, DiscoveryStatus, ExportStatus, FormerKeys, GossipStatus, Lag, LookupDifference,
+    NamedCounts, PeerBehind, PeerStatus, RuleDifference, UnknownRule, read_leniently,
+};
+pub use survey::{Gap, Reporter, Responder, Survey};
 pub use view::{bound_json, unpacked};
 pub use wake::HitWaker;

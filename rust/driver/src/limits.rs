@@ -65,9 +65,9 @@ pub const ORDERS_WAITING: usize = 64;
 /// The most control commands that one turn executes.
 pub const ORDERS_PER_TURN: usize = 64;
 /// How long a starting member waits for discovery and for peers that do not answer.
-pub const CONNECT_TIMEOUT_NS: u64 = gabion_pump::internal::READY_WITHOUT_PEERS_NS;
+pub const CONNECT_TIMEOUT_NS: u64 = gabion_pump::READY_WITHOUT_PEERS_NS;
 /// How long a starting member waits for its peers' counts.
-pub const CATCH_UP_TIMEOUT_NS: u64 = gabion_pump::internal::READY_AT_LAST_NS;
+pub const CATCH_UP_TIMEOUT_NS: u64 = gabion_pump::READY_AT_LAST_NS;
 /// How long a leaving member waits at most for its counts to be acknowledged.
 pub const HAND_OVER_MAX_NS: u64 = 5_000_000_000;
 /// An offset between cluster time and the host's clock beyond this is logged.

@@ -15,7 +15,7 @@ use gabion_node::Node;
 use gabion_rule::attributes::Attributes;
 use gabion_rule::flag_name;
 use gabion_rule::lists::{Followed, Source, followed};
-use gabion_wire::internal::LookupDigest;
+use gabion_wire::LookupDigest;
 
 use crate::status::LookupDifference;
 use crate::view::hex;

@@ -14,8 +14,7 @@
 
 use std::fmt;
 
-use gabion_node::internal::Renumbering;
-use gabion_node::{Node, Now};
+use gabion_node::{Node, Now, Renumbering};
 use gabion_rule::{Key, Order, RuleIdx, Share};
 use gabion_wire::{EraEntry, FlagEntry};
 use thiserror::Error;

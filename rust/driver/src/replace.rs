@@ -164,9 +164,6 @@ impl<T> Replacer<T> {
     ///
     /// Follow it with [`Self::end_copy`] once the table has copied its predecessor's rows.
     /// spec: rel-4
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn switch(&self, next: Next<T>, step: Step, patience: Duration) -> Option<Duration> {
         let (done, answer) = mpsc::channel();
         let step = Arc::new(Mutex::new(Some(step)));
@@ -181,9 +178,6 @@ impl<T> Replacer<T> {
     }
 
     /// Says that the table has all its rows.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn end_copy(&self) {
         self.send(Request::EndCopy);
     }

@@ -26,9 +26,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use gabion_node::internal::{CarriesSurveys, Respondent, SurveyArrival};
+use gabion_node::{CarriesSurveys, Respondent, SurveyArrival};
 use gabion_rule::Key;
-use gabion_wire::internal::{BusyKey, Question, Surveying};
+use gabion_wire::{BusyKey, Question, Surveying};
 use tokio::sync::oneshot;
 
 pub use desk::Responder;

@@ -38,8 +38,7 @@ use std::sync::atomic::Ordering;
 use gabion_node::{Effect, Input, Node, Now};
 use gabion_pipeline::idle::Rest;
 use gabion_pipeline::wake::PollSchedule;
-use gabion_pump::internal::Connection;
-use gabion_pump::{Counters, Pump};
+use gabion_pump::{Connection, Counters, Pump};
 use tokio::sync::watch;
 
 use crate::batch::{Batch, Inbox};

@@ -8,9 +8,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use gabion::Limiter;
-use gabion::driver::monotonic_ns;
-use gabion::files::{self, AdminToken};
 use gabion::runtime::{Throttle, generated_token};
+use gabion_driver::monotonic_ns;
+use gabion_support::files::{self, AdminToken};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};

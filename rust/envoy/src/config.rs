@@ -18,18 +18,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use gabion::config::{RuleFiles, When, address, file_of, response_headers, unknown};
-use gabion::driver::StateFile;
 use gabion::http_request::Field;
-use gabion::rule::on_off::is_off;
-use gabion::rule::policy::yaml::{self, Node, Value};
-use gabion::rule::policy::{MapReader, PolicyError, Problems};
 use gabion::{Families, proxy};
+use gabion_driver::StateFile;
+use gabion_rule::on_off::is_off;
+use gabion_rule::policy::yaml::{self, Node, Value};
+use gabion_rule::policy::{MapReader, PolicyError, Problems};
 
 use crate::admin::Admin;
-use crate::command_line;
 use crate::costs::{self, Costs, Prices};
-use crate::ffi;
 use crate::source::{Purpose, Source};
+use crate::{command_line, ffi};
 
 /// The keys that concern only their own filter, and are part of neither the policy nor the member's
 /// settings.
@@ -193,7 +192,11 @@ impl Config {
         }
         parse(&origin(name), text, |root, mut map, problems| {
             // The token is read only to reject a file that is unusable.
-            file_of(&mut map, "admin_token_file", gabion::files::admin_token);
+            file_of(
+                &mut map,
+                "admin_token_file",
+                gabion_support::files::admin_token,
+            );
             Self::read(name, root, map, problems, RuleFiles::new())
         })
     }

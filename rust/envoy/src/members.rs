@@ -27,7 +27,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use gabion::proxy::Member;
-use gabion::stats::Cause;
+use gabion_pipeline::stats::Cause;
 use gabion_support::sync::lock;
 use gabion_support::watch::Watch;
 

@@ -11,9 +11,9 @@
 use std::borrow::Cow;
 
 use gabion::http_request::{Field, Router, without_port};
-use gabion::rule::on_off::is_off;
-use gabion::rule::policy::yaml::Node;
-use gabion::rule::policy::{MapReader, Problems};
+use gabion_rule::on_off::is_off;
+use gabion_rule::policy::yaml::Node;
+use gabion_rule::policy::{MapReader, Problems};
 
 use crate::ffi::{Headers, HostStream, LastType, Metadata};
 use crate::token_usage;

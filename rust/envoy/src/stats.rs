@@ -8,7 +8,7 @@
 use std::collections::HashMap;
 
 use gabion::proxy::Member;
-use gabion::stats::Cause;
+use gabion_pipeline::stats::Cause;
 
 use crate::ffi::{HostFilter, Metric};
 

@@ -25,12 +25,12 @@ use std::hint::cold_path;
 use std::sync::Arc;
 
 use gabion::config::{FAMILIES, When};
-use gabion::driver::monotonic_ns;
 use gabion::http_request::{CLIENT_CLOSED, UNSERVED_STATUS_MIN, outcome, outcome_in_trailers};
 use gabion::proxy::{Attempt, Member, Parked, Request};
 use gabion::runtime::Throttle;
-use gabion::stats::Cause;
 use gabion::{Admission, Families, Guard};
+use gabion_driver::monotonic_ns;
+use gabion_pipeline::stats::Cause;
 use tokio::sync::oneshot;
 
 use crate::background::{self, Task};

@@ -10,7 +10,7 @@
 //! a *lapse*, which means that no owner answered and the local counts decide. The request later
 //! *ends* each claim, by saying whether it charged the granted hits, so that the owner can give
 //! unused quota to others. [`Owners`] is the member's connection to the driver, and a [`Permit`]
-//! holds one request's rulings until its claims have ended. The life cycle in [`crate::pipeline`]
+//! holds one request's rulings until its claims have ended. The life cycle in [`gabion_pipeline`]
 //! has the steps of such a decision.
 //!
 //! An enforced rule asks owners if it has `pace: exact` or `paced` (under which each member may use
@@ -38,16 +38,13 @@ pub use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling, Timeo
 use gabion_driver::{ExactLink, monotonic_ns};
 pub use gabion_pipeline::exact::{Names, Waited, ending, endings};
 use gabion_pipeline::lifecycle::Ended;
-use gabion_pump::internal::Instruction;
-use gabion_pump::{Command, InFlight};
+use gabion_pump::{Command, InFlight, Instruction};
 use gabion_rule::{RuleIdx, RuleTable};
 use gabion_support::throttle::Throttle;
 use gabion_table::in_flight::Slot;
 use serde_json::Value;
 
-use crate::pipeline::{Batch, Store, Summary};
-/// Unstable.
-#[doc(hidden)]
+use gabion_pipeline::{Batch, Store, Summary};
 #[cfg(feature = "exact")]
 pub use parked::{acquire, with_margin};
 
@@ -172,9 +169,6 @@ impl Owners {
 
     /// *Recalls* all queued requests: the driver returns each to its adapter, which selects its
     /// rules again after a change such as a reload. They keep their order of arrival. spec: que-8
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn recall(&self) {
         if let Some(link) = self.link.get() {
             link.instruct(Instruction::Recall);

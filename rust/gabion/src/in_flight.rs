@@ -27,10 +27,8 @@ use gabion_table::RawMem;
 use gabion_table::in_flight::SlotTable;
 
 use crate::exact::Permit;
-use crate::pipeline::Batch;
-/// Unstable.
-#[doc(hidden)]
 pub use flight::Flight;
+use gabion_pipeline::Batch;
 #[cfg(feature = "exact")]
 pub use leases::LeaseId;
 
@@ -57,9 +55,6 @@ impl SlotMemory {
     }
 
     /// The most memory that it takes under these rules.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn bound(table_bytes: u64, rules: &RuleTable) -> u64 {
         let memory = Self::new(usize::try_from(table_bytes).unwrap_or(usize::MAX));
         memory.bytes_for(rules).unwrap_or(0) as u64

@@ -40,7 +40,7 @@ use request::{Passed, Settings};
 
 use crate::http_request::is_grpc;
 use crate::limiter::{Decision, Limiter};
-use crate::pipeline::Entry;
+use gabion_pipeline::Entry;
 
 type BoxFuture<T, E> = Pin<Box<dyn Future<Output = Result<T, E>> + Send>>;
 /// Makes the response to a denied request.

@@ -47,7 +47,7 @@
 // 4. `cluster` starts gossip, and `in_flight` keeps what a running request holds.
 // 5. `exact`, `specs`, `settings`, `deferrable` and `http_request`, which use no other module.
 //
-// The rest is in other crates, and is re-exported below under the paths that were released:
+// The rest is in other crates, which the adapters import directly:
 //
 // - gabion-admin: the admin API, status, metrics, usage exports and the console.
 // - gabion-observe: sampling, masking, events and history.
@@ -80,18 +80,16 @@ pub use limiter::{Builder, Decision, Limiter};
 #[doc(inline)]
 pub use runtime::Error;
 
-// What follows is for adapters: the two modules and gabiond. Start at `runtime` and `pipeline`,
-// or for a new proxy at `proxy`, which needs only the feature `exact`.
+// What follows is for adapters: the two modules and gabiond. Start at `runtime`, or for a
+// new proxy at `proxy`, which needs only the feature `exact`.
 #[doc(hidden)]
 pub mod cluster;
 #[doc(hidden)]
 pub mod config;
-/// Unstable.
 #[doc(hidden)]
 pub mod deferrable;
 #[doc(hidden)]
 pub mod exact;
-/// Unstable.
 #[doc(hidden)]
 pub mod http_request;
 #[doc(hidden)]
@@ -103,18 +101,6 @@ pub mod settings;
 #[doc(hidden)]
 pub mod specs;
 
-#[doc(hidden)]
-pub use gabion_admin::{api as admin, control, explain, instance, metrics, status};
-#[doc(hidden)]
-pub use gabion_observe::{denied, sampling};
-#[doc(hidden)]
-pub use gabion_support::files;
 #[cfg(feature = "exact")]
 #[doc(hidden)]
 pub use limiter::proxy;
-#[doc(hidden)]
-pub use {
-    gabion_admit as admit, gabion_discovery as discovery, gabion_driver as driver,
-    gabion_node as node, gabion_pipeline as pipeline, gabion_pipeline::stats, gabion_pump as pump,
-    gabion_rule as rule, gabion_table as table, gabion_wire as wire,
-};

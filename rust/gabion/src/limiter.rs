@@ -20,9 +20,9 @@ use std::time::Duration;
 use gabion_admin::instance::State;
 use smallvec::SmallVec;
 
-use crate::pipeline::Entry;
 use crate::runtime::{Error, Policy as _};
-use crate::stats::RuleCounts;
+use gabion_pipeline::Entry;
+use gabion_pipeline::stats::RuleCounts;
 
 #[cfg(feature = "exact")]
 pub(crate) mod admission;

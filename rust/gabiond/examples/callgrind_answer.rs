@@ -15,16 +15,16 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use gabion::driver::ClusterClock;
-use gabion::rule::policy::parse_limits;
-use gabion::rule::{KeyHasher, RuleTable};
-use gabion::table::{SubSpec, Table};
+use gabion_driver::ClusterClock;
+use gabion_rule::policy::parse_limits;
+use gabion_rule::{KeyHasher, RuleTable};
 use gabion_server::config::{Answers, Observe, Storage, When};
 use gabion_server::encode::Encode as _;
 use gabion_server::engine::Engine;
 use gabion_server::observe::Observer;
 use gabion_server::policy::{Policy, PolicyParts};
 use gabion_server::protocol::{RateLimitRequest, descriptor, request};
+use gabion_table::{SubSpec, Table};
 use prost::Message as _;
 
 const KEYS: [&str; 10] = [
@@ -46,9 +46,9 @@ fn engine(rules: usize, distinct_keys: bool, headers: When) -> Result<Engine, St
     let text: String = (0..rules).map(rule).collect();
     let read = parse_limits("bench", &format!("limits:\n{text}")).map_err(|e| format!("{e:?}"))?;
     let rules = RuleTable::build(read.rules).map_err(|e| format!("{e:?}"))?;
-    let sub = |rule: &gabion::rule::Rule| SubSpec {
+    let sub = |rule: &gabion_rule::Rule| SubSpec {
         identity: rule.identity(),
-        plan: gabion::admit::Plan::new(&rule.algorithm),
+        plan: gabion_admit::Plan::new(&rule.algorithm),
         cardinality: None,
     };
     let subs: Vec<SubSpec> = rules.rules().iter().map(sub).collect();

@@ -10,8 +10,8 @@
 
 use std::time::{Duration, Instant};
 
-use gabion::driver::monotonic_ns;
 use gabion::runtime::Throttle;
+use gabion_driver::monotonic_ns;
 
 use crate::engine::Engine;
 

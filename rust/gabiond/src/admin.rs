@@ -1,6 +1,6 @@
 //! The admin port, on which operators read status and metrics and send commands, such as a reset.
 //!
-//! The pages and commands are in `gabion::admin`, which gabiond shares with the nginx and Envoy
+//! The pages and commands are in `gabion_admin::api`, which gabiond shares with the nginx and Envoy
 //! modules. This module routes every request there, with the caller's address and the conditions of
 //! access. The shared code calls back through the `Adapter` trait for what only gabiond has: its
 //! metrics, its fields of `/snapshot`, the explanation of a protobuf request, and reloads. A
@@ -17,12 +17,12 @@ use axum::http::request::Parts;
 use axum::response::IntoResponse;
 use axum::routing::any;
 use axum::serve::IncomingStream;
-use gabion::admin::{Descriptor, Response};
-use gabion::instance::{self, Instance};
-use gabion::metrics::Scrape;
-use gabion::rule::Rule;
 use gabion::runtime::{Adapter, Runtime, serve_checked};
-use gabion::sampling::Samples;
+use gabion_admin::api::{Descriptor, Response};
+use gabion_admin::instance::{self, Instance};
+use gabion_admin::metrics::Scrape;
+use gabion_observe::sampling::Samples;
+use gabion_rule::Rule;
 use serde_json::Value;
 
 pub use crate::guard::Guard;

@@ -13,10 +13,10 @@
 use std::convert::Infallible;
 
 use bytes::Bytes;
-use gabion::admit::headers::full_headers;
-use gabion::pipeline::{Finding, Summary};
-use gabion::rule::Mode;
-use gabion::stats::Said;
+use gabion_admit::headers::full_headers;
+use gabion_pipeline::stats::Said;
+use gabion_pipeline::{Finding, Summary};
+use gabion_rule::Mode;
 
 use crate::config::When;
 use crate::metadata::Metadata;

@@ -7,8 +7,8 @@
 //! `gabiond explain` prints this estimate when it reads a file, since no running member can report
 //! the live bound.
 
-use gabion::node::bound_at_rest_hits;
-use gabion::rule::{Pace, Rule};
+use gabion_node::bound_at_rest_hits;
+use gabion_rule::{Pace, Rule};
 use serde_json::{Value, json};
 
 /// The bound for a rule that `members` share, in hits.

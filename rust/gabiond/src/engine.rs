@@ -27,24 +27,23 @@
 
 use std::sync::Arc;
 
-use gabion::driver::{ClusterClock, HitWeight, monotonic_ns};
-use gabion::pipeline::lifecycle::Decided;
-use gabion::pipeline::run::Progress;
-use gabion::pipeline::{Batch, Check, Descriptor, Finding, Rules as _};
-use gabion::rule::{Dropped, Mode, RuleIdx};
 use gabion::runtime::{self, Throttle, Warnings, note_absent};
+use gabion_driver::{ClusterClock, HitWeight, monotonic_ns};
 use gabion_observe::recorder::DenialRecorder as _;
 use gabion_observe::unmatched::Sender;
+use gabion_pipeline::lifecycle::Decided;
+use gabion_pipeline::run::Progress;
+use gabion_pipeline::{Batch, Check, Descriptor, Finding, Rules as _};
+use gabion_rule::{Dropped, Mode, RuleIdx};
 
 use crate::answer::too_large;
 use crate::limits::DESCRIPTORS_MAX;
-use crate::observe::{
-    Observer, OwnWords, Seen, Take, Values, Verdict, Watch, decision_log_enabled,
-};
+use crate::observe::{Observer, Seen, Values, Verdict, Watch, decision_log_enabled};
 use crate::policy::Policy;
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest, RateLimitResponse};
 use crate::reference::Process;
-use crate::tally::{Cause, Said, Tally};
+use gabion::runtime::{OwnWords, Take};
+use gabion_pipeline::stats::{Cause, Said, Tally};
 
 pub mod explain;
 mod gather;

@@ -50,7 +50,7 @@ pub(crate) fn boolean(name: &str) -> Result<Option<bool>, String> {
 /// A duration. As in Go, `0` needs no unit.
 pub(crate) fn duration(name: &str) -> Result<Option<Duration>, String> {
     parsed(name, "a duration such as 1m30s", |text| {
-        let ns = gabion::rule::parse_duration_ns("", if text == "0" { "0s" } else { text });
+        let ns = gabion_rule::parse_duration_ns("", if text == "0" { "0s" } else { text });
         ns.ok().map(Duration::from_nanos)
     })
 }

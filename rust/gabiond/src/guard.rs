@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwapOption;
-use gabion::admin::Access;
 use gabion::runtime::generated_token;
+use gabion_admin::api::Access;
 
 use crate::config::AdminToken;
 

@@ -16,7 +16,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::member::Member;
 use crate::net::{Gate, Visitor};
-use crate::tally::Cause;
+use gabion_pipeline::stats::Cause;
 
 /// Gives each connection to `serve` until `stop` is set, then closes the port and waits for them.
 pub(crate) fn accept<F: Future<Output = ()> + Send + 'static>(
@@ -77,7 +77,7 @@ impl Refusals {
     pub(crate) fn report(&self, cause: Cause, peer: Option<SocketAddr>, why: &str) {
         let tally = self.member.engine().tally();
         tally.cause(cause, 1);
-        if self.throttles[cause as usize].pass(gabion::driver::monotonic_ns()) {
+        if self.throttles[cause as usize].pass(gabion_driver::monotonic_ns()) {
             tracing::warn!(
                 event = self.event,
                 cause = cause.name(),

@@ -32,8 +32,8 @@ use crate::member::{Member, State};
 use crate::net::OpenCalls;
 use crate::protocol::{Code, RateLimitRequest, RateLimitResponse, envoy_descriptors};
 use crate::service::Service;
-use crate::tally::Cause;
 pub(crate) use connection::serve;
+use gabion_pipeline::stats::Cause;
 
 const RESPONSE: &str = "envoy.service.ratelimit.v3.RateLimitResponse";
 

@@ -59,4 +59,4 @@ pub mod tls;
 mod xds;
 
 /// The counter table as gabiond uses it: private memory of this process.
-pub type Counters = gabion::table::Table<gabion::table::RawMem>;
+pub type Counters = gabion_table::Table<gabion_table::RawMem>;

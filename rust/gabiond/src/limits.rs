@@ -96,7 +96,7 @@ pub const DESCRIPTORS_DEFAULT: u32 = DESCRIPTORS_MAX;
 /// Most descriptors in one request. A request with more is denied as too large.
 pub const DESCRIPTORS_MAX: u32 = 4_096;
 /// Most entries of a descriptor that is matched whole. `match: request` rules read any number.
-pub const ENTRIES_MAX: usize = gabion::rule::limits::MAX_DESCRIPTOR_ENTRIES;
+pub const ENTRIES_MAX: usize = gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES;
 /// Bytes of keys and values in one request by default: whatever fits in a message.
 pub const DESCRIPTOR_BYTES_DEFAULT: u64 = DESCRIPTOR_BYTES_MAX;
 /// Maximum `storage.max_descriptor_bytes`.
@@ -135,7 +135,7 @@ pub const DRAIN_MAX: Duration = Duration::from_secs(600);
 /// How long readiness waits for peers that do not answer. Copying the counts of the peers that do
 /// answer may take longer.
 pub const READY_AT_LATEST: Duration =
-    Duration::from_nanos(gabion::driver::limits::CONNECT_TIMEOUT_NS);
+    Duration::from_nanos(gabion_driver::limits::CONNECT_TIMEOUT_NS);
 
 /// Messages logged per call site in one [`LOG_WINDOW`]; the rest are only counted.
 pub const LOG_MESSAGES_PER_WINDOW: u32 = 10;
@@ -147,13 +147,13 @@ pub const LOG_KINDS: usize = 512;
 /// Unused: key samples are not queued. Kept for compatibility.
 pub const KEY_SAMPLES_QUEUED: usize = 2_048;
 /// Keys that `/keys` remembers per rule.
-pub const KEYS_PER_RULE: usize = gabion::sampling::KEYS_PER_RULE;
+pub const KEYS_PER_RULE: usize = gabion_observe::sampling::KEYS_PER_RULE;
 /// Keys that `/keys` shows per rule by default.
-pub const KEYS_SHOWN: usize = gabion::admin::KEYS_SHOWN;
+pub const KEYS_SHOWN: usize = gabion_admin::api::KEYS_SHOWN;
 /// Counter sets whose keys are sampled for `/keys`; further ones are not sampled.
-pub const KEY_RULES: usize = gabion::sampling::KEY_RULES;
+pub const KEY_RULES: usize = gabion_observe::sampling::KEY_RULES;
 /// Default `observe.sample`: one in this many decisions is sampled.
-pub const SAMPLE_DEFAULT: u32 = gabion::sampling::EVERY_DEFAULT;
+pub const SAMPLE_DEFAULT: u32 = gabion_observe::sampling::EVERY_DEFAULT;
 /// Maximum `observe.sample`.
 pub const SAMPLE_MAX: u32 = 1_000_000;
 /// The capacity of the denial log's queue; further denials are dropped and counted.
@@ -179,16 +179,16 @@ pub const VALUE_SERIES_MAX: usize = 100_000;
 /// Peers that get metric series of their own, in the order of their addresses.
 pub const PEER_SERIES_MAX: usize = 64;
 /// The longest metric label value. A longer one is truncated and ends with a hash of the whole.
-pub const LABEL_BYTES: usize = gabion::metrics::LABEL_BYTES;
+pub const LABEL_BYTES: usize = gabion_admin::metrics::LABEL_BYTES;
 /// Rows that one scrape reads, across all rules, to estimate their occupancy.
-pub const FILL_ROWS_A_SCRAPE: u64 = gabion::instance::ROWS_PER_PAGE;
+pub const FILL_ROWS_A_SCRAPE: u64 = gabion_admin::instance::ROWS_PER_PAGE;
 
 /// Largest configuration file.
-pub const CONFIG_BYTES: u64 = gabion::rule::limits::MAX_DOCUMENT_BYTES as u64;
+pub const CONFIG_BYTES: u64 = gabion_rule::limits::MAX_DOCUMENT_BYTES as u64;
 /// Largest file with a key or a secret.
-pub const SECRET_BYTES: u64 = gabion::files::SECRET_BYTES;
+pub const SECRET_BYTES: u64 = gabion_support::files::SECRET_BYTES;
 /// Shortest admin token.
-pub const TOKEN_BYTES_MIN: usize = gabion::files::TOKEN_BYTES_MIN;
+pub const TOKEN_BYTES_MIN: usize = gabion_support::files::TOKEN_BYTES_MIN;
 
 /// How often configuration files are polled for changes.
 pub const WATCH_EVERY: Duration = gabion_support::watch::EVERY;

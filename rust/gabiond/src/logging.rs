@@ -15,8 +15,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use gabion::runtime::{CUSTOM_FIELDS, DECISIONS_TARGET, DENIALS_TARGET};
-use gabion::sampling::text::is_unprintable;
 use gabion_observe::events;
+use gabion_observe::sampling::text::is_unprintable;
 use serde_json::Value;
 use tracing::callsite::Identifier;
 use tracing::field::{Field, Visit};

@@ -16,13 +16,13 @@ use std::time::{Duration, SystemTime};
 
 use gabion::cluster::{self, Cluster};
 use gabion::config::member::StartupSettings;
-use gabion::driver::{DriverError, DriverSnapshot};
-pub use gabion::instance::{ReloadRecord, State};
-use gabion::node::Reach;
-use gabion::rule::{RuleTable, Share};
 use gabion::runtime::{Applied, Options, Ruleset, Runtime, Setup};
 use gabion::specs::TableSpecs;
-use gabion::table::TableError;
+pub use gabion_admin::instance::{ReloadRecord, State};
+use gabion_driver::{DriverError, DriverSnapshot};
+use gabion_node::Reach;
+use gabion_rule::{RuleTable, Share};
+use gabion_table::TableError;
 use serde::Serialize;
 use thiserror::Error;
 

@@ -7,10 +7,10 @@
 use std::fmt;
 
 use gabion::in_flight::SlotMemory;
-use gabion::node::Tunables;
-use gabion::rule::RuleTable;
-use gabion::table::SubSpec;
+use gabion_node::Tunables;
 use gabion_observe::events;
+use gabion_rule::RuleTable;
+use gabion_table::SubSpec;
 use serde::Serialize;
 
 use crate::limits::{PROCESS_BYTES, RULE_BYTES};
@@ -39,10 +39,10 @@ impl Memory {
         gossip: Option<&Tunables>,
     ) -> Self {
         // The list of denied keys takes `denied_bytes`, and `shared_bytes` more with gossip.
-        let (denied_bytes, shared_bytes) = gabion::denied::memory_bound(table);
+        let (denied_bytes, shared_bytes) = gabion_observe::denied::memory_bound(table);
         // The gossip thread's bound includes the table, which is subtracted again below.
         let counters_bytes = gossip.map_or(table_bytes, |tunables| {
-            gabion::driver::memory_bound(table_bytes, rules, tunables) + shared_bytes
+            gabion_driver::memory_bound(table_bytes, rules, tunables) + shared_bytes
         });
         let rules_bytes = rules.len() as u64 * RULE_BYTES;
         let process_bytes = PROCESS_BYTES

@@ -10,10 +10,10 @@
 //!
 //! A *limit override* is a limit that a request states for itself, and so has no rule.
 
-use gabion::admit::headers::Shown;
-use gabion::admit::retry_after_seconds;
-use gabion::rule::Rule;
+use gabion_admit::headers::Shown;
+use gabion_admit::retry_after_seconds;
 use gabion_observe::masking::masked_limiter;
+use gabion_rule::Rule;
 use prost_types::value::Kind;
 use prost_types::{ListValue, Struct, Value};
 use serde_json::Value as Json;

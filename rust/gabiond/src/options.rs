@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use gabion::rule::reference::SourceFile;
+use gabion_rule::reference::SourceFile;
 
 use crate::environment::{self, boolean, duration, parsed};
 use crate::tls::ClientName;

@@ -9,14 +9,14 @@
 //! which makes the earlier counts obsolete. A *flag* is a named switch on which rules can depend,
 //! and a `Share` is the percentage of keys for which it is on.
 
-use gabion::admin::commands::Controller;
-use gabion::driver::DriverHandle;
-use gabion::node::Reach;
-use gabion::rule::{Share, flag_name};
+use gabion_admin::api::commands::Controller;
+use gabion_driver::DriverHandle;
+use gabion_node::Reach;
+use gabion_rule::{Share, flag_name};
 
-pub use gabion::admin::commands::{CommandError as OrderFailure, Reset};
-pub use gabion::control::{Registry as Known, Switches as Board};
-pub use gabion::instance::FlagState;
+pub use gabion_admin::api::commands::{CommandError as OrderFailure, Reset};
+pub use gabion_admin::control::{Registry as Known, Switches as Board};
+pub use gabion_admin::instance::FlagState;
 
 use crate::policy::Policy;
 

@@ -9,12 +9,12 @@
 //! Three layers each need a description of these counters: the table that decisions charge, the
 //! *pump* that moves counts between the table and gossip, and gossip itself.
 
-use gabion::admit::Plan;
-use gabion::node::LimiterSpec;
-use gabion::rule::{OverrideUnit, RuleIdx, RuleTable};
 use gabion::specs::TableSpecs;
-use gabion::table::SubSpec;
-use gabion::table::limits::OPEN_LIMIT;
+use gabion_admit::Plan;
+use gabion_node::LimiterSpec;
+use gabion_rule::{OverrideUnit, RuleIdx, RuleTable};
+use gabion_table::SubSpec;
+use gabion_table::limits::OPEN_LIMIT;
 
 use crate::protocol::{RateLimitOverride, RateLimitUnit};
 use crate::storage::Storage;
@@ -47,7 +47,7 @@ pub(crate) fn are_exact(rules: &RuleTable) -> bool {
 /// The fixed window of a unit. A month has 30 days, unless months follow the `calendar`.
 pub(crate) fn plan(unit: OverrideUnit, limit: u32, calendar: bool) -> Plan {
     let window_ns = match unit {
-        OverrideUnit::Month if calendar => gabion::rule::limits::CALENDAR_MONTH_NS,
+        OverrideUnit::Month if calendar => gabion_rule::limits::CALENDAR_MONTH_NS,
         _ => unit.window_ns(),
     };
     Plan::fixed_window(limit, window_ns)
@@ -100,11 +100,11 @@ pub fn limiter_specs() -> impl Iterator<Item = LimiterSpec> {
 
 /// The name of a unit's counters in logs and status output.
 pub fn name(unit: OverrideUnit) -> String {
-    gabion::instance::override_name(unit)
+    gabion_admin::instance::override_name(unit)
 }
 
 /// The placeholder domain under which all overrides of a unit are reported.
-pub const DOMAIN: &str = gabion::instance::OVERRIDE_DOMAIN;
+pub const DOMAIN: &str = gabion_admin::instance::OVERRIDE_DOMAIN;
 
 /// The inverse of [`name`].
 pub fn unit_named(of: &str) -> Option<OverrideUnit> {

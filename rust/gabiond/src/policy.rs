@@ -13,20 +13,20 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use gabion::control::Registry;
-use gabion::pipeline::Rules;
-use gabion::rule::policy::FlagSpec;
-use gabion::rule::{CounterIdentity, KeyHasher, Overdraft, OverrideUnit, RuleIdx, RuleTable};
 use gabion::runtime::{self, Resources, Ruleset};
-use gabion::stats::RuleStats;
+use gabion_admin::control::Registry;
+use gabion_pipeline::Rules;
+use gabion_pipeline::stats::RuleStats;
+use gabion_rule::policy::FlagSpec;
+use gabion_rule::{CounterIdentity, KeyHasher, Overdraft, OverrideUnit, RuleIdx, RuleTable};
 
-use crate::Counters;
 use crate::config::{Answers, ForwardAuth, Storage};
 use crate::observe::{Before, Counted, Values};
-use crate::overrides;
 use crate::reference::{Active, Process, Reference};
 use crate::shown::Shown;
-use crate::tally::{RuleCounts, RuleTally};
+use crate::tally::RuleTally;
+use crate::{Counters, overrides};
+use gabion_pipeline::stats::RuleCounts;
 
 /// What a [`Policy`] is made from.
 #[derive(Debug)]
@@ -109,7 +109,7 @@ impl Rules for Policy {
         Rules::generation(&self.ruleset, rule)
     }
 
-    fn flag(&self, flag: gabion::rule::FlagIdx) -> Option<gabion::rule::Share> {
+    fn flag(&self, flag: gabion_rule::FlagIdx) -> Option<gabion_rule::Share> {
         self.ruleset.flag(flag)
     }
 }
@@ -290,8 +290,8 @@ impl Policy {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tally::Said;
-    use gabion::rule::policy::parse_limits;
+    use gabion_pipeline::stats::Said;
+    use gabion_rule::policy::parse_limits;
 
     fn policy(limits: &str, before: Option<&Policy>) -> Policy {
         let rules = parse_limits("test", &format!("limits: [{limits}]")).expect("good limits");

@@ -33,8 +33,8 @@ use crate::answer::uniform;
 use crate::engine::{Engine, Open, gives_back, time_until};
 use crate::grpc::deadline;
 use crate::protocol::{Code, RateLimitRequest, RateLimitResponse, RateLimitService};
-use crate::tally::Cause;
 use crate::{observe, reference};
+use gabion_pipeline::stats::Cause;
 
 /// The response to a parked request. Dropping it returns the request's grants.
 pub(crate) type Waiting = BoxFuture<'static, RateLimitResponse>;

@@ -7,8 +7,8 @@
 //! states for itself, and *tiers* give one rule different limits for different clients.
 
 use bytes::Bytes;
-use gabion::admit::headers::RuleText;
-use gabion::rule::{Mode, OverrideUnit, Rate, Rule};
+use gabion_admit::headers::RuleText;
+use gabion_rule::{Mode, OverrideUnit, Rate, Rule};
 
 use crate::overrides;
 use crate::protocol::{HeaderValue, RateLimit, Unit};
@@ -140,7 +140,7 @@ fn shared(text: &str) -> Bytes {
 fn unit_of(window_ns: u64) -> Option<Unit> {
     UNITS
         .iter()
-        .chain(&[(Unit::Month, gabion::rule::limits::CALENDAR_MONTH_NS)])
+        .chain(&[(Unit::Month, gabion_rule::limits::CALENDAR_MONTH_NS)])
         .find(|(_, unit_ns)| *unit_ns == window_ns)
         .map(|(unit, _)| *unit)
 }
@@ -168,7 +168,7 @@ fn rate_per_unit(rate: Rate) -> (u32, Unit) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gabion::rule::{DescriptorSpec, RuleSpec};
+    use gabion_rule::{DescriptorSpec, RuleSpec};
 
     fn shown(rate: &str, window: Option<&str>, burst: Option<&str>) -> (u32, Unit) {
         let spec = RuleSpec {

@@ -1,7 +1,7 @@
 //! The `/snapshot` page, and gabiond's own fields in it.
 //!
-//! The page is the admin port's JSON status of this process. The shared `gabion::status` builds
-//! most of it, from a `View` of the running member. gabiond adds its bound addresses, the
+//! The page is the admin port's JSON status of this process. The shared `gabion_admin::status`
+//! builds most of it, from a `View` of the running member. gabiond adds its bound addresses, the
 //! statistics of each listening port, and its memory estimate.
 
 use gabion::runtime::View;
@@ -13,7 +13,7 @@ use crate::net;
 /// The whole page.
 pub fn of(member: &Member) -> Value {
     let view = View::of(member);
-    let snapshot = gabion::status::snapshot(&view, own_fields(member));
+    let snapshot = gabion_admin::status::snapshot(&view, own_fields(member));
     json!(snapshot)
 }
 

@@ -5,15 +5,14 @@
 //! for the *pump* that moves counts between the two. There is a set for each rule. There is also a
 //! set for each time unit of *limit overrides*, the limits that requests state for themselves.
 
-use gabion::rule::RuleTable;
 use gabion::specs::TableSpecs;
-use gabion::table::TableError;
+use gabion_rule::RuleTable;
+use gabion_table::TableError;
 
-use crate::Counters;
 use crate::config::{Config, Gossip, Storage};
 use crate::memory::Memory;
-use crate::overrides;
 use crate::reference::Process;
+use crate::{Counters, overrides};
 
 /// A configuration that is known to fit. `check`, start-up and reload all begin with one, so they
 /// accept the same configurations. Making it allocates no table.

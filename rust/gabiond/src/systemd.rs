@@ -10,7 +10,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use gabion::driver::monotonic_ns;
+use gabion_driver::monotonic_ns;
 
 static STARTED: AtomicBool = AtomicBool::new(false);
 

@@ -1,4 +1,4 @@
-//! gabiond's state for each rule: its [`gabion::stats`] counters and its log throttles.
+//! gabiond's state for each rule: its [`gabion_pipeline::stats`] counters and its log throttles.
 //!
 //! Decisions update a `RuleTally` through shared references, and the metrics and status pages read
 //! it. A reload hands it on to the rule with the same domain and name. These are statistics only:
@@ -7,12 +7,9 @@
 
 use std::sync::atomic::AtomicBool;
 
-use gabion::rule::Dropped;
 use gabion::runtime::{Gate, Throttle};
-pub use gabion::stats::{
-    Cause, Count, LEFT_OUT, NEAR_LIMIT_PERCENT, RuleCounts, Said, Tally, is_near,
-};
-use gabion::stats::{Counter, RuleStats};
+use gabion_pipeline::stats::{Counter, RuleCounts, RuleStats, Said};
+use gabion_rule::Dropped;
 
 /// Counters of one rule, in requests.
 #[derive(Debug, Default)]

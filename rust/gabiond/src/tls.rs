@@ -118,7 +118,8 @@ fn file_error(file: TlsFile, tls: &Tls, why: impl ToString) -> TlsError {
 }
 
 fn read_file(file: TlsFile, tls: &Tls, path: &Path) -> Result<Vec<u8>, TlsError> {
-    gabion::files::read(path, CERTIFICATE_BYTES).map_err(|error| file_error(file, tls, error))
+    gabion_support::files::read(path, CERTIFICATE_BYTES)
+        .map_err(|error| file_error(file, tls, error))
 }
 
 fn read(tls: &Tls) -> Result<Content, TlsError> {

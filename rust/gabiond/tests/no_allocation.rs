@@ -5,10 +5,9 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::sync::Arc;
 
-use gabion::driver::{ClusterClock, monotonic_ns};
-use gabion::rule::policy::parse_limits;
-use gabion::rule::{KeyHasher, Order, RuleTable, limiter_name};
-use gabion::table::{SubSpec, Table};
+use gabion_driver::{ClusterClock, monotonic_ns};
+use gabion_rule::policy::parse_limits;
+use gabion_rule::{KeyHasher, Order, RuleTable, limiter_name};
 use gabion_server::config::{Answers, Observe, Storage, When};
 use gabion_server::engine::Engine;
 use gabion_server::observe::Observer;
@@ -19,6 +18,7 @@ use gabion_server::protocol::{
     Code, RateLimitDescriptor, RateLimitOverride, RateLimitRequest, RateLimitUnit, descriptor,
     request,
 };
+use gabion_table::{SubSpec, Table};
 
 thread_local! {
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use gabion_rule::attributes::Attribute;
 use gabion_rule::lists::{Followed, Location, Snapshot, list_of};
-use gabion_table::internal::map_file;
+use gabion_table::map_file;
 use serde::{Deserialize, Serialize};
 
 use super::directory::{Directory, Lock, SharedFile, absolute, hash};

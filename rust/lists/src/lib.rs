@@ -16,10 +16,7 @@
 //! 4. Following. `follower` keeps one lookup's entries until it has better ones.
 //! 5. Entry points. [`Followers`] runs a thread for each source, `inheritance` carries entries
 //!    across a reload, `once` loads them for a command, and `report` shows their status.
-//!
-//! Unstable. Use the crate `gabion`, which re-exports the items that stay compatible.
 
-#![doc(hidden)]
 #![forbid(unsafe_code)]
 
 mod copy;

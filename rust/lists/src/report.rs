@@ -9,8 +9,7 @@
 
 use std::time::SystemTime;
 
-use gabion_driver::internal::GossipStatus;
-use gabion_driver::monotonic_ns;
+use gabion_driver::{GossipStatus, monotonic_ns};
 use gabion_observe::masking::masked_message;
 use gabion_rule::lists::followed;
 use gabion_rule::{RuleError, RuleIdx, RuleTable};

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion::rule::network::Network;
+use gabion_rule::network::Network;
 
 use crate::words::variables;
 

@@ -17,17 +17,17 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
-use gabion::admin::commands::{Controller, Store};
-use gabion::admin::{self, Admin, Descriptor, Request, Response};
 use gabion::deferrable::deferrable;
-use gabion::driver::{DriverHandle, monotonic_ns};
-use gabion::metrics::Scrape;
-use gabion::rule::network::Network;
-use gabion::rule::{KeyHasher, Order, RuleIdx};
-use gabion::table::{Mem, RawMem};
-use gabion_admin::adapter::KeyForm;
+use gabion_admin::api as admin;
+use gabion_admin::api::commands::{Controller, Store};
+use gabion_admin::api::{Admin, Descriptor, KeyForm, Request, Response};
+use gabion_admin::metrics::Scrape;
+use gabion_driver::{DriverHandle, monotonic_ns};
 use gabion_observe::events::Events;
 use gabion_observe::masking::has_credential_variable;
+use gabion_rule::network::Network;
+use gabion_rule::{KeyHasher, Order, RuleIdx};
+use gabion_table::{Mem, RawMem};
 use serde_json::{Value, json};
 
 use crate::catalog::{Bound, Catalog};

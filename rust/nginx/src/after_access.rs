@@ -9,8 +9,8 @@
 //! rules from the rules file, and a *zone* here is that of a `gabion_limit_req` or
 //! `gabion_limit_conn`.
 
-use gabion::rule::Place;
-use gabion::rule::policy::yaml::nearest;
+use gabion_rule::Place;
+use gabion_rule::policy::yaml::nearest;
 
 use crate::catalog::Catalog;
 use crate::error::{ConfError, did_you_mean};

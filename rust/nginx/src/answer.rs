@@ -5,15 +5,15 @@
 //! rule whose figures are shown. A dry-run rule can appear in the `$gabion_*` variables, but never
 //! in response headers, which describe only limits that are enforced.
 //!
-//! [`decide`] and [`charge_late`] are the API of release 0.1, on top of [`gabion::pipeline`]. The
+//! [`decide`] and [`charge_late`] are the API of release 0.1, on top of [`gabion_pipeline`]. The
 //! module itself no longer calls them. They take a list of charges whose keys the caller has
 //! already computed.
 
 use arrayvec::ArrayVec;
-use gabion::admit::headers::Shown;
-use gabion::pipeline::{Batch, Check, Cost, Finding, Store, Summary};
-use gabion::rule::{Applies, Counted, Dropped, Key, Mode};
-use gabion::table::{Mem, Table};
+use gabion_admit::headers::Shown;
+use gabion_pipeline::{Batch, Check, Cost, Finding, Store, Summary};
+use gabion_rule::{Applies, Counted, Dropped, Key, Mode};
+use gabion_table::{Mem, Table};
 
 use crate::limits::RULES_PER_REQUEST_MAX;
 use crate::zone::{STATS, Stat};

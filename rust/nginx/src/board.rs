@@ -13,8 +13,8 @@
 //!
 //! The writer fills the half that the pointer does not name, and then swaps the pointer.
 
-use gabion::sampling::text::{FNV_START, fnv1a};
-use gabion::table::Mem;
+use gabion_observe::sampling::text::{FNV_START, fnv1a};
+use gabion_table::Mem;
 
 /// Read attempts before reporting [`Posted::Torn`].
 const READ_ATTEMPTS: usize = 4;
@@ -123,7 +123,7 @@ fn checksum(bytes: &[u8]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gabion::table::RawMem;
+    use gabion_table::RawMem;
     use std::sync::atomic::{AtomicBool, Ordering};
 
     const BOARD: Board = Board {

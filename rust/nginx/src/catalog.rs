@@ -19,17 +19,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use gabion::admit::headers::RuleText;
-use gabion::node::LimiterSpec;
-use gabion::rule::policy::declared;
-use gabion::rule::policy::yaml::nearest;
-use gabion::rule::{
+use gabion::specs::TableSpecs;
+use gabion_admit::headers::RuleText;
+use gabion_node::LimiterSpec;
+use gabion_observe::masking::masked_rule;
+use gabion_rule::policy::declared;
+use gabion_rule::policy::yaml::nearest;
+use gabion_rule::{
     CounterIdentity, Extensions, KeyHasher, Matching, Mode, Pace, Rule, RuleTable, Switch,
     ValuePattern, price, queue,
 };
-use gabion::specs::TableSpecs;
-use gabion::table::SubSpec;
-use gabion_observe::masking::masked_rule;
+use gabion_table::SubSpec;
 
 use crate::error::{ConfError, did_you_mean, joined};
 use crate::limits::RULES_MAX;
@@ -340,7 +340,7 @@ impl Settings {
     pub fn size_tunables(&mut self, catalog: &Catalog) {
         let (zone_bytes, rules) = catalog.capacity_specs();
         let cells = self.explicit_max_cells();
-        gabion::driver::size_tunables(&mut self.tunables, zone_bytes, &rules, cells);
+        gabion_driver::size_tunables(&mut self.tunables, zone_bytes, &rules, cells);
         if self.bind.is_none() {
             self.tunables.size_for_lone_member();
         }

@@ -5,8 +5,8 @@
 //! as `reserve=0`. This file parses the options, and refuses combinations that would read a
 //! variable before it has a value.
 
-use gabion::rule::{Holds, Meter, Rule, amounts};
 use gabion_observe::cost;
+use gabion_rule::{Holds, Meter, Rule, amounts};
 
 use crate::error::ConfError;
 use crate::words::variables;

@@ -21,12 +21,11 @@
 //! `Running` until it exits. The leader is the holder of a *lease* in shared memory.
 // defines: slt-14
 
-use std::sync::Arc;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
-use gabion::driver::monotonic_ns;
-use gabion::table::RawMem;
+use gabion_driver::monotonic_ns;
+use gabion_table::RawMem;
 
 use crate::limits::{FAST_STOP_PATIENCE_MS, LEASE_LOOK_MS};
 use crate::presence::Role;

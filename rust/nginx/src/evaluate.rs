@@ -1,4 +1,4 @@
-//! Runs a request through [`gabion::pipeline`], with values from variables and counters in zones.
+//! Runs a request through [`gabion_pipeline`], with values from variables and counters in zones.
 //!
 //! An [`Evaluator`] is the pipeline's view of one request: it implements the traits through which
 //! the pipeline finds rules, counters and queues. It reaches nginx only through [`RequestContext`],
@@ -28,19 +28,19 @@ use std::hint::cold_path;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
-use gabion::pipeline::bans::Ban;
-use gabion::pipeline::clients::Client;
-use gabion::pipeline::lifecycle::{self, Catalog as _};
-use gabion::pipeline::{Batch, Check, Finding, Rules, Store};
-use gabion::rule::in_flight::Part;
-use gabion::rule::program::Program;
-use gabion::rule::queue::{self, Tenant};
-use gabion::rule::{FlagIdx, Key, KeyHasher, Matching, RuleIdx, RuleTable, Share};
-use gabion::stats::{Cause, Counter};
-use gabion::table::denied::DeniedKeys;
-use gabion::table::in_flight::Slots;
-use gabion::table::{RawMem, Table};
 use gabion_observe::cost;
+use gabion_pipeline::bans::Ban;
+use gabion_pipeline::clients::Client;
+use gabion_pipeline::lifecycle::{self, Catalog as _};
+use gabion_pipeline::stats::{Cause, Counter};
+use gabion_pipeline::{Batch, Check, Finding, Rules, Store};
+use gabion_rule::in_flight::Part;
+use gabion_rule::program::Program;
+use gabion_rule::queue::{self, Tenant};
+use gabion_rule::{FlagIdx, Key, KeyHasher, Matching, RuleIdx, RuleTable, Share};
+use gabion_table::denied::DeniedKeys;
+use gabion_table::in_flight::Slots;
+use gabion_table::{RawMem, Table};
 
 use crate::answer::{Answer, InHeaders};
 use crate::catalog::{Bound, Catalog};
@@ -241,7 +241,7 @@ pub(crate) struct Evaluator<'a, R> {
     /// This worker's number, which selects its copy of the statistics.
     pub(crate) worker: usize,
     /// Where sampled decisions are recorded, for all workers.
-    pub(crate) samples: Option<&'a gabion::sampling::Samples>,
+    pub(crate) samples: Option<&'a gabion_observe::sampling::Samples>,
     /// The length of all values read so far, which `gabion_storage_max_descriptor_bytes` bounds.
     pub(crate) bytes: Cell<u64>,
     /// Whether a value exceeded `gabion_storage_max_key_bytes`.
@@ -287,7 +287,7 @@ impl<R: RequestContext> Rules for Evaluator<'_, R> {
         self.catalog.locate(rule)
     }
 
-    fn report_invalid_limit(&self, rule: RuleIdx, error: &gabion::rule::RuleError) {
+    fn report_invalid_limit(&self, rule: RuleIdx, error: &gabion_rule::RuleError) {
         gabion_lists::report_invalid_limit(self.table(), rule, error);
     }
 

@@ -7,7 +7,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use gabion::driver::DriverHandle;
+use gabion_driver::DriverHandle;
 use gabion_observe::events::Events;
 
 pub(crate) static EVENTS: OnceLock<Arc<Events>> = OnceLock::new();

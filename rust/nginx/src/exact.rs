@@ -44,7 +44,7 @@ use std::os::unix::net::{SocketAddr, UnixListener};
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
-use gabion::driver::random_node_id;
+use gabion_driver::random_node_id;
 
 static LISTENER: OnceLock<UnixListener> = OnceLock::new();
 

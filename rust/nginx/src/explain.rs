@@ -10,18 +10,17 @@
 
 use std::convert::Infallible;
 
-use gabion::admin;
-use gabion::admit::headers::{Families, full_headers};
-use gabion::instance::Instance as _;
-use gabion::pipeline::bans::Ban;
-use gabion::pipeline::clients::{Client, counts_by_address};
-use gabion::pipeline::{Batch, Check, Descriptor, Entry, Rules, Store, Summary};
-use gabion::rule::{Context, FlagIdx, FlagStates, Key, KeyHasher, RuleIdx, RuleTable, Scan, Share};
-use gabion::table::denied::DeniedKeys;
-use gabion::table::in_flight::Slots;
-use gabion::table::{Mem, Table};
-use gabion_admin::preview as explain;
+use gabion_admin::instance::Instance as _;
 use gabion_admin::preview::{Answer, Previewed, Skip};
+use gabion_admin::{api as admin, preview as explain};
+use gabion_admit::headers::{Families, full_headers};
+use gabion_pipeline::bans::Ban;
+use gabion_pipeline::clients::{Client, counts_by_address};
+use gabion_pipeline::{Batch, Check, Descriptor, Entry, Rules, Store, Summary};
+use gabion_rule::{Context, FlagIdx, FlagStates, Key, KeyHasher, RuleIdx, RuleTable, Scan, Share};
+use gabion_table::denied::DeniedKeys;
+use gabion_table::in_flight::Slots;
+use gabion_table::{Mem, Table};
 use serde_json::Value;
 
 use crate::report::{Member, View};
@@ -142,7 +141,7 @@ pub(crate) fn explain<M: Mem>(
         now_ns: member.now_ns(),
     };
     // For each rule, how far the cluster may at present exceed its limit.
-    let bound = |rule, _: &_| gabion::status::bound(member, rule);
+    let bound = |rule, _: &_| gabion_admin::status::bound(member, rule);
     explain::explain(&request, domain, descriptors.iter().map(borrowed), &bound)
 }
 

@@ -26,11 +26,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use gabion::cluster::{self, Cluster, Host};
-use gabion::driver::internal::Bell;
-use gabion::driver::{ClusterClock, DriverHandle, monotonic_ns};
-use gabion::node::LimiterSpec;
 use gabion::specs::TableSpecs;
-use gabion::table::{Mem, SubSpec};
+use gabion_driver::{Bell, ClusterClock, DriverHandle, monotonic_ns};
+use gabion_node::LimiterSpec;
+use gabion_table::{Mem, SubSpec};
 
 use self::fence::Fence;
 use self::peers::{former_peers, peers, previous_peers, vacate_port};
@@ -420,10 +419,10 @@ mod tests {
     use crate::board::Posted;
     use crate::zone::{Kept, words_before_table};
     use futures_util::stream::StreamExt;
-    use gabion::admit::Plan;
-    use gabion::discovery::PeerSet;
-    use gabion::rule::{Algorithm, CounterIdentity, Sliding};
-    use gabion::table::{RawMem, Table};
+    use gabion_admit::Plan;
+    use gabion_discovery::PeerSet;
+    use gabion_rule::{Algorithm, CounterIdentity, Sliding};
+    use gabion_table::{RawMem, Table};
     use std::cell::{Cell, RefCell};
     use std::net::SocketAddr;
     use std::time::Instant;
@@ -474,7 +473,7 @@ mod tests {
             me: 5,
         };
         let mut settings = Settings::default();
-        let place = gabion::rule::Place::new("nginx.conf", 1, 1);
+        let place = gabion_rule::Place::new("nginx.conf", 1, 1);
         let applied = settings.apply("gabion_gossip_bind", &["127.0.0.1:0"], place);
         assert_eq!(applied, Ok(()));
         let (stop, logged, polls) = (Stop::default(), RefCell::new(Vec::new()), Cell::new(0));
@@ -536,7 +535,7 @@ mod tests {
 
         // The peers file does not exist yet, but listed peers are still discovered.
         let mut settings = Settings::default();
-        let place = gabion::rule::Place::new("nginx.conf", 1, 1);
+        let place = gabion_rule::Place::new("nginx.conf", 1, 1);
         let gone = std::env::temp_dir().join(format!("gabion-none-{}", std::process::id()));
         let gone = gone.display().to_string();
         for (name, value) in [

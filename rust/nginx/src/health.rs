@@ -8,7 +8,7 @@
 //! nginx logs only errors by default. So a warning of the driver is logged as an error, unless it
 //! also occurs in a healthy cluster.
 
-use gabion::driver::internal::{Hosting, Terms};
+use gabion_driver::{Hosting, Terms};
 
 use crate::settings::Settings;
 
@@ -43,7 +43,7 @@ pub(crate) fn is_routine(event: &str, fields: &str, uptime_ns: u64) -> bool {
             fields.contains(&std::io::Error::from_raw_os_error(libc::EADDRINUSE).to_string())
         }
         // The driver repeats this warning every minute. It is routine only during the first minute.
-        "clock_skew" => uptime_ns < gabion::driver::limits::WARN_EVERY_NS,
+        "clock_skew" => uptime_ns < gabion_driver::limits::WARN_EVERY_NS,
         _ => false,
     }
 }

@@ -12,12 +12,12 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 
 use arrayvec::{ArrayString, ArrayVec};
-use gabion::pipeline::Entry;
-use gabion::rule::limits::MAX_DESCRIPTOR_ENTRIES;
-use gabion::rule::network::Prefixes;
-use gabion::sampling::text::{Formatter, Text, unescape};
-use gabion::table::Mem;
-use gabion_admin::adapter::KeyForm;
+use gabion_admin::api::KeyForm;
+use gabion_observe::sampling::text::{Formatter, Text, unescape};
+use gabion_pipeline::Entry;
+use gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES;
+use gabion_rule::network::Prefixes;
+use gabion_table::Mem;
 
 use crate::addresses::sole_variable;
 use crate::catalog::Catalog;

@@ -8,8 +8,8 @@
 //! As in `limit_req`, a level that names rules replaces all of its parent's. Every other directive
 //! is inherited separately. Rule names are looked up only after parsing.
 
-use gabion::admit::headers::Families;
-use gabion::rule::policy::yaml::nearest;
+use gabion_admit::headers::Families;
+use gabion_rule::policy::yaml::nearest;
 
 use crate::error::{ConfError, did_you_mean};
 use crate::limits::{REJECT_STATUS_DEFAULT, RULES_PER_REQUEST_MAX};

@@ -10,9 +10,9 @@
 //! requests has an excess of 3,000. The first 1,000 are not delayed, so it waits 2,000 / 2,000 per
 //! second = 1 s. The seventh would have 6,000, which exceeds the burst, so it is rejected.
 
-use gabion::admit::headers::RuleText;
-use gabion::admit::{Outcome, Verdict};
-use gabion::rule::limits::{MAX_HITS_PER_SECOND, MAX_WINDOW_NS};
+use gabion_admit::headers::RuleText;
+use gabion_admit::{Outcome, Verdict};
+use gabion_rule::limits::{MAX_HITS_PER_SECOND, MAX_WINDOW_NS};
 
 use crate::error::ConfError;
 use crate::stock::{Family, Limit, Zones, positive};

@@ -27,7 +27,7 @@ pub const DESCRIPTOR_BYTES_DEFAULT: u64 = u64::MAX;
 /// Largest value of those two directives.
 pub const DESCRIPTOR_BYTES_MAX: u64 = 4 << 20;
 /// Largest rules file.
-pub const RULES_FILE_BYTES_MAX: u64 = gabion::rule::limits::MAX_DOCUMENT_BYTES as u64;
+pub const RULES_FILE_BYTES_MAX: u64 = gabion_rule::limits::MAX_DOCUMENT_BYTES as u64;
 /// Largest key file.
 pub const KEY_FILE_BYTES_MAX: u64 = 64 << 10;
 /// Default status of a rejected request.

@@ -8,8 +8,8 @@
 use std::fmt::{self, Write as _};
 
 use arrayvec::ArrayString;
-use gabion::sampling::text::Formatter;
 use gabion_observe::masking::masked_value;
+use gabion_observe::sampling::text::Formatter;
 
 use crate::limits::{LOGGED_TEXT_BYTES_MAX, LOGGED_VALUE_BYTES_MAX};
 

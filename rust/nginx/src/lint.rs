@@ -17,8 +17,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion::rule::Matching;
-use gabion::rule::shared_ban;
+use gabion_rule::{Matching, shared_ban};
 
 use crate::catalog::{Bound, Catalog};
 use crate::settings::Settings;

@@ -19,7 +19,7 @@
 //! Every step is a compare-and-swap that includes the deadline, so it fails once the slot has gone
 //! to another request.
 
-use gabion::table::{Mem, RawMem};
+use gabion_table::{Mem, RawMem};
 
 use crate::board::{Board, Posted};
 

@@ -27,10 +27,10 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::sync::OnceLock;
 
-use gabion::pipeline::lifecycle::Present;
-use gabion::rule::own_limits::{self, OwnLimit};
-use gabion::rule::queue::Queue;
-use gabion::rule::{Mode, Rule, RuleIdx, RuleTable, flag_name};
+use gabion_pipeline::lifecycle::Present;
+use gabion_rule::own_limits::{self, OwnLimit};
+use gabion_rule::queue::Queue;
+use gabion_rule::{Mode, Rule, RuleIdx, RuleTable, flag_name};
 use rustix::fs::{MemfdFlags, memfd_create};
 use serde::{Deserialize, Serialize};
 

@@ -18,11 +18,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use gabion::driver::{Registers, StandingOrders};
-use gabion::rule::{Order, Orders, Rule, Share, Switch, applied, concerns, flag_name};
-use gabion::table::Mem;
-use gabion::table::denied::DeniedKeys;
-use gabion::wire::EraEntry;
+use gabion_driver::{Registers, StandingOrders};
+use gabion_rule::{Order, Orders, Rule, Share, Switch, applied, concerns, flag_name};
+use gabion_table::Mem;
+use gabion_table::denied::DeniedKeys;
+use gabion_wire::EraEntry;
 
 use crate::zone::{FLAGS_OF_RULE, Zone};
 
@@ -232,7 +232,7 @@ impl Saved {
 mod tests {
     use super::*;
     use crate::zone::tests::small;
-    use gabion::rule::Share;
+    use gabion_rule::Share;
 
     const fn named(limiter: u64, flags: [Option<u64>; 2]) -> Names {
         Names { limiter, flags }

@@ -7,8 +7,8 @@
 
 use std::cmp::Ordering;
 
-use gabion::metrics::{Format, OTHERS, Scrape, label};
-use gabion::table::Mem;
+use gabion_admin::metrics::{Format, OTHERS, Scrape, label};
+use gabion_table::Mem;
 
 use crate::limits::{PEER_SERIES_MAX, RULE_SERIES_MAX};
 use crate::report::{Member, View};

@@ -24,15 +24,15 @@ use std::io::{self, PipeReader, PipeWriter, Read as _, Write as _};
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::{Arc, OnceLock};
 
-use gabion::driver::monotonic_ns;
-use gabion::pipeline::lifecycle::Catalog as _;
-use gabion::pipeline::{Batch, Check, Rules, Store};
-use gabion::rule::in_flight::Part;
-use gabion::rule::own_limits::Plan;
-use gabion::rule::{FlagIdx, Key, KeyHasher, RuleIdx, RuleTable, Share};
-use gabion::table::in_flight::{SlotTable, Slots};
-use gabion::table::{RawMem, Table};
+use gabion_driver::monotonic_ns;
 use gabion_observe::events::Decided;
+use gabion_pipeline::lifecycle::Catalog as _;
+use gabion_pipeline::{Batch, Check, Rules, Store};
+use gabion_rule::in_flight::Part;
+use gabion_rule::own_limits::Plan;
+use gabion_rule::{FlagIdx, Key, KeyHasher, RuleIdx, RuleTable, Share};
+use gabion_table::in_flight::{SlotTable, Slots};
+use gabion_table::{RawMem, Table};
 use rustix::io::ioctl_fionbio;
 
 use crate::catalog::Catalog;

@@ -13,20 +13,21 @@
 
 use std::sync::Arc;
 
-use gabion::driver::{memory_bound, unpacked};
 use gabion::exact::report as exact;
 use gabion::in_flight::Usage;
-use gabion::instance::{FlagState, Instance, RuleState, State, Summary};
-use gabion::node::ownership::ExactStatus;
-use gabion::rule::policy::FlagSpec;
-use gabion::rule::{KeyHasher, RuleTable, Share};
-use gabion::sampling::Samples;
-use gabion::stats::Cause;
-use gabion::status;
-use gabion::table::Mem;
-use gabion_admin::adapter::{Reader, rule_statuses};
+use gabion_admin::instance::{FlagState, Instance, RuleState, State, Summary};
+use gabion_admin::reader::Reader;
+use gabion_admin::status;
+use gabion_admin::status::rule_statuses;
+use gabion_driver::{memory_bound, unpacked};
 use gabion_lists as lookups;
+use gabion_node::ownership::ExactStatus;
 use gabion_observe::events::Events;
+use gabion_observe::sampling::Samples;
+use gabion_pipeline::stats::Cause;
+use gabion_rule::policy::FlagSpec;
+use gabion_rule::{KeyHasher, RuleTable, Share};
+use gabion_table::Mem;
 use serde_json::{Value, json};
 
 use crate::catalog::{Bound, Catalog};
@@ -106,7 +107,7 @@ impl<M: Mem> View<'_, M> {
         // The bytes for denied keys: those of their table, and those that the driver needs to
         // replicate or save them.
         let (denied, shared) = if self.settings.lists_denials(&self.catalog.table) {
-            gabion::denied::memory_bound(&self.catalog.table)
+            gabion_observe::denied::memory_bound(&self.catalog.table)
         } else {
             (0, 0)
         };
@@ -132,7 +133,7 @@ impl<M: Mem> View<'_, M> {
         // No rule stores a flag that it does not use, so such a flag is read from the last command.
         let Some(at) = names.iter().position(|named| named.name == flag.name) else {
             let keys = self.zones.iter().flatten().next()?.table.denied_keys()?;
-            return crate::orders::last_share(keys, gabion::rule::flag_name(&flag.name));
+            return crate::orders::last_share(keys, gabion_rule::flag_name(&flag.name));
         };
         // Every rule with this flag stores the same setting, so one rule's copy is read.
         let place = self.catalog.flags.get(at)?;

@@ -27,8 +27,8 @@
 //! [`CostInputs`] says what to keep for a rule, and [`Reported`] keeps it for a request.
 // defines: slt-16
 
-use gabion::rule::RuleIdx;
-use gabion::rule::price::{Kind, Price};
+use gabion_rule::RuleIdx;
+use gabion_rule::price::{Kind, Price};
 
 use crate::catalog::Catalog;
 use crate::cost::is_upstream_header;

@@ -16,8 +16,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion::rule::KeyHasher;
 use gabion::specs::{Retained, TableSpecs, counter_name};
+use gabion_rule::KeyHasher;
 
 use crate::catalog::{Catalog, ZonePlan, memory_name};
 use crate::limits::{ZONE_BYTES_MIN, ZONES_MAX};

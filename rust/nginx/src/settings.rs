@@ -25,16 +25,16 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use gabion::discovery::PeerAddress;
-use gabion::driver::{ClusterId, StateFile};
-use gabion::files::{self, AdminToken};
-use gabion::rule::attributes::Attributes;
-use gabion::rule::policy::FlagSpec;
-use gabion::rule::{KeyHasher, Place, Rule, policy};
-use gabion::sampling::text::Formatter;
 use gabion::settings::{Missing, SETTINGS, Syntax, Tuning};
-use gabion::wire::KeyRing;
+use gabion_discovery::PeerAddress;
+use gabion_driver::{ClusterId, StateFile};
 use gabion_observe::masking::Disclosure;
+use gabion_observe::sampling::text::Formatter;
+use gabion_rule::attributes::Attributes;
+use gabion_rule::policy::FlagSpec;
+use gabion_rule::{KeyHasher, Place, Rule, policy};
+use gabion_support::files::{self, AdminToken};
+use gabion_wire::KeyRing;
 
 use crate::addresses::Addresses;
 use crate::error::{ConfError, joined};
@@ -106,7 +106,7 @@ pub struct Settings {
     /// Default error budget of rules, in parts per million.
     pub error_budget_ppm: Option<u32>,
     /// The tuning of the gossip protocol, such as its intervals and capacities.
-    pub tunables: gabion::node::Tunables,
+    pub tunables: gabion_node::Tunables,
     /// The addresses in `gabion_peers`.
     pub peers: Vec<SocketAddr>,
     /// The host names in `gabion_peers`.
@@ -183,7 +183,7 @@ impl Default for Settings {
             keys: None,
             key_secret: None,
             error_budget_ppm: None,
-            tunables: gabion::node::Tunables::default(),
+            tunables: gabion_node::Tunables::default(),
             peers: Vec::new(),
             peer_names: Vec::new(),
             peers_file: None,
@@ -562,7 +562,7 @@ impl Settings {
 
     /// Whether the shared memory for denied keys is needed. The admin API, gossip and bans read
     /// those keys, and queues use words of the same memory to pass changes between workers.
-    pub(crate) fn lists_denials(&self, rules: &gabion::rule::RuleTable) -> bool {
+    pub(crate) fn lists_denials(&self, rules: &gabion_rule::RuleTable) -> bool {
         self.serves_admin || self.bind.is_some() || rules.any_bans() || rules.any_queues()
     }
 

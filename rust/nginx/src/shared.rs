@@ -10,11 +10,11 @@
 
 use std::time::Duration;
 
-use gabion::driver::monotonic_ns;
-use gabion::instance::ReloadRecord;
-use gabion::sampling::text::Formatter;
-use gabion::sampling::{EVERY_DEFAULT, KeySketches, Latency, Samples};
-use gabion::table::{Mem, RawMem};
+use gabion_admin::instance::ReloadRecord;
+use gabion_driver::monotonic_ns;
+use gabion_observe::sampling::text::Formatter;
+use gabion_observe::sampling::{EVERY_DEFAULT, KeySketches, Latency, Samples};
+use gabion_table::{Mem, RawMem};
 
 use crate::mailbox::Mailbox;
 

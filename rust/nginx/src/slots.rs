@@ -19,8 +19,8 @@ mod records;
 
 use std::sync::Arc;
 
-use gabion::table::RawMem;
-use gabion::table::in_flight::{InUse, Refusal, Slot, SlotTable, Slots, Want};
+use gabion_table::RawMem;
+use gabion_table::in_flight::{InUse, Refusal, Slot, SlotTable, Slots, Want};
 
 use records::Records;
 

@@ -11,8 +11,8 @@
 
 use std::sync::{Arc, OnceLock};
 
-use gabion::driver::{KeySecret, Persistence, StateStatus, StatusWords};
-use gabion::table::Mem;
+use gabion_driver::{KeySecret, Persistence, StateStatus, StatusWords};
+use gabion_table::Mem;
 
 use crate::settings::{Settings, shared_hasher};
 use crate::zone::{AT_STATE_STATUS, Zone};

@@ -12,9 +12,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion::rule::policy::yaml::nearest;
-use gabion::rule::queue::{self, Queue};
-use gabion::rule::{Extensions, Place};
+use gabion_rule::policy::yaml::nearest;
+use gabion_rule::queue::{self, Queue};
+use gabion_rule::{Extensions, Place};
 
 use crate::error::{ConfError, did_you_mean};
 use crate::level::{Severity, severity};

@@ -14,9 +14,9 @@
 
 use std::sync::Arc;
 
-use gabion::driver::DriverHandle;
 use gabion_admin::survey::{Asked, Question};
-use gabion_admin::{adapter as admin, survey};
+use gabion_admin::{api as admin, survey};
+use gabion_driver::DriverHandle;
 
 use crate::admin::Site;
 use crate::mailbox::Mailbox;
@@ -59,7 +59,7 @@ impl Site {
         let site = self.clone();
         // `room` is roughly the most bytes that the response may have.
         driver.set_responder(Arc::new(Box::new(move |inquiry, room| {
-            admin::respond(&site.member(&site.view()), &hasher, &local, inquiry, room)
+            admin::inquiry::respond(&site.member(&site.view()), &hasher, &local, inquiry, room)
         })));
     }
 
@@ -79,12 +79,11 @@ impl Site {
 mod asking {
     use std::time::Duration;
 
-    use gabion::admin::{Request, Response};
-    use gabion::driver::monotonic_ns;
-    use gabion_admin::adapter as admin;
-    use gabion_admin::adapter::Reader;
-    use gabion_admin::survey;
+    use gabion_admin::api::{Request, Response};
+    use gabion_admin::reader::Reader;
     use gabion_admin::survey::{Asked, Survey};
+    use gabion_admin::{api as admin, survey};
+    use gabion_driver::monotonic_ns;
 
     use super::{Mailbox, Message, Site};
 
@@ -107,7 +106,7 @@ mod asking {
     impl Site {
         /// As [`Site::read`], with what this reader may see.
         pub(crate) fn read_as(&self, request: &Request, reader: Reader) -> Response {
-            admin::read(
+            admin::read_surveyed(
                 &self.member(&self.view()),
                 request,
                 &Survey::default(),
@@ -129,7 +128,7 @@ mod asking {
             let view = self.view();
             let member = self.member(&view);
             let survey = survey.unwrap_or_else(|| survey::unanswered(&member));
-            admin::read(&member, request, &survey, reader)
+            admin::read_surveyed(&member, request, &survey, reader)
         }
     }
 }

@@ -15,10 +15,10 @@
 
 use std::collections::BTreeMap;
 
-use gabion::rule::attributes::Attributes;
-use gabion::rule::options::{Draft, directive_options};
-use gabion::rule::policy::yaml::nearest;
-use gabion::rule::{DescriptorSpec, Place, RuleSpec};
+use gabion_rule::attributes::Attributes;
+use gabion_rule::options::{Draft, directive_options};
+use gabion_rule::policy::yaml::nearest;
+use gabion_rule::{DescriptorSpec, Place, RuleSpec};
 
 use crate::error::{ConfError, joined};
 use crate::limits::BINDINGS_MAX;
@@ -96,7 +96,7 @@ pub fn rule_words(args: &[&str], place: Place) -> Result<RuleWords, ConfError> {
     read_rule(args, place, &mut Attributes::default())
 }
 
-/// As [`rule_words`], and stores the rule's [`gabion::rule::Extensions`] in `attributes`.
+/// As [`rule_words`], and stores the rule's [`gabion_rule::Extensions`] in `attributes`.
 pub(crate) fn read_rule(
     args: &[&str],
     place: Place,
@@ -375,7 +375,7 @@ mod tests {
         let (rule, _) = words.unwrap().spec.build().unwrap();
         let yaml = "limits: [{name: other, domain: d, limiter: l, descriptors: [{key: a}], \
                     rate: 600r/m, window: 1m, bucket: 1s}]";
-        let policy = gabion::rule::policy::parse_limits("x", yaml).unwrap();
+        let policy = gabion_rule::policy::parse_limits("x", yaml).unwrap();
         assert_eq!(rule.identity(), policy.rules[0].identity());
         let words = read("r $a rate=1r/s dry_run except_if=$internal zone=z").unwrap();
         assert_eq!(words.spec.mode.as_deref(), Some("dry_run"));

@@ -34,10 +34,10 @@
 
 use std::sync::{Arc, OnceLock};
 
-use gabion::pipeline::activity::LAST_MATCH;
-use gabion::rule::Orders;
-use gabion::stats::{Cause, Counter, RuleCounts, Tally};
-use gabion::table::{Mem, Table, TableStats};
+use gabion_pipeline::activity::LAST_MATCH;
+use gabion_pipeline::stats::{Cause, Counter, RuleCounts, Tally};
+use gabion_rule::Orders;
+use gabion_table::{Mem, Table, TableStats};
 
 use crate::board::Board;
 use crate::limits::LOG_EVERY_S;
@@ -138,7 +138,7 @@ pub enum Stat {
     Charged,
 }
 
-pub use gabion::stats::Cause as Event;
+pub use gabion_pipeline::stats::Cause as Event;
 
 /// Every [`Stat`] with its name, in storage order.
 pub const STATS: [(Stat, &str); 13] = [

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use gabion::admit::headers::Families;
-use gabion::rule::Place;
+use gabion_admit::headers::Families;
 use gabion_nginx::level::{self, Level};
 use gabion_nginx::limits;
 use gabion_nginx::settings::{self, Settings};
+use gabion_rule::Place;
 
 const DIRECTIVES: &str = "reference/directives.md";
 const ANY_LEVEL: &str = "http, server, location";
@@ -195,7 +195,7 @@ fn defaults() -> BTreeMap<&'static str, String> {
     let reject_status = limits::REJECT_STATUS_DEFAULT.to_string();
     let cluster = settings.cluster().text().to_owned();
     let on = |on: bool| if on { "on" } else { "off" }.to_owned();
-    let bps = gabion::rule::limits::DEFAULT_ERROR_BUDGET_PPM / 100;
+    let bps = gabion_rule::limits::DEFAULT_ERROR_BUDGET_PPM / 100;
     BTreeMap::from([
         ("gabion", on(level.is_on())),
         ("gabion_limit", on(level.names.is_some())),
@@ -230,11 +230,11 @@ fn defaults() -> BTreeMap<&'static str, String> {
         ),
         (
             "gabion_discovery_gossip_port",
-            gabion::discovery::kubernetes::GossipPort::default().to_string(),
+            gabion_discovery::kubernetes::GossipPort::default().to_string(),
         ),
         (
             "gabion_storage_peer_capacity",
-            gabion::node::limits::MAX_PEERS.to_string(),
+            gabion_node::limits::MAX_PEERS.to_string(),
         ),
         (
             "gabion_storage_max_key_bytes",
@@ -246,7 +246,7 @@ fn defaults() -> BTreeMap<&'static str, String> {
         ),
         (
             "gabion_state_interval",
-            format!("{:?}", gabion::driver::StateFile::new("", None).interval),
+            format!("{:?}", gabion_driver::StateFile::new("", None).interval),
         ),
         ("gabion_exact_timeout", timeout),
         ("gabion_observe_values", "masked".to_owned()),

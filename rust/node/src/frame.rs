@@ -21,9 +21,9 @@
 //! The *status* tells the peer about this member itself, such as its clock.
 
 use gabion_rule::denied::Denials;
-use gabion_wire::internal::{LookupDigest, write_lookups, write_parcels};
 use gabion_wire::{
-    Digest, FrameWriter, LimitEntry, MAX_FRAME_BYTES, NotKept, Scope, Segment, Status, WriteError,
+    Digest, FrameWriter, LimitEntry, LookupDigest, MAX_FRAME_BYTES, NotKept, Scope, Segment,
+    Status, WriteError, write_lookups, write_parcels,
 };
 
 use crate::context::Context;

@@ -120,7 +120,7 @@ pub struct Node {
     revision: u8,
     /// The hashes of this member's lookups (the operator's lists of keys), which are sent with its
     /// status.
-    lookups: Vec<gabion_wire::internal::LookupDigest>,
+    lookups: Vec<gabion_wire::LookupDigest>,
 }
 
 impl std::fmt::Debug for Node {

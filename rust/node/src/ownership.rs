@@ -118,17 +118,11 @@ pub trait Books {
     fn settle(&mut self, counter: Counter, settled: Settled);
 
     /// The least time in which a claim's counter can admit this many further hits.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     fn accrual_ns(&mut self, _claim: &Claim, _hits: u64) -> u64 {
         0
     }
 
     /// Whether a counter is a token bucket, whose quota is not lost by waiting.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     fn is_bucket(&self, _counter: Counter) -> bool {
         false
     }
@@ -239,9 +233,6 @@ impl Ownership {
 
     /// Announces `rules`, and has the peers send their slots in use again. Peers of earlier
     /// releases do not answer that; with those, call [`Ownership::restart`]. spec: exa-18
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_rules(&mut self, rules: BTreeSet<u64>) {
         self.roster.set_rules(rules, &mut self.out);
     }
@@ -328,9 +319,6 @@ impl Ownership {
     }
 
     /// As [`Ownership::ask`], for a request that must be ruled on within `patience_ns`.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn ask_within(
         &mut self,
         request: (u64, Vec<Claim>),
@@ -352,10 +340,7 @@ impl Ownership {
     /// their response. While any of them has lapsed, it denies a request that would make them
     /// exceed the remaining hits, with a wait of 1 s. In gabiond any member may learn of the
     /// response, so a lapsed request is registered here as a grant, which a report can end.
-    ///
-    /// Unstable.
     // defines: exa-16
-    #[doc(hidden)]
     pub fn run(
         &mut self,
         claim_id: (u64, usize),
@@ -368,17 +353,11 @@ impl Ownership {
     }
 
     /// The claims of [`Self::run`] that have ended.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn take_reported(&mut self) -> Vec<(u64, usize)> {
         std::mem::take(&mut self.asker.reported)
     }
 
     /// The peers whose slots were dropped for their silence, each with the weight of those.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn take_forgotten(&mut self) -> Vec<(u64, u64)> {
         std::mem::take(&mut self.gauges.forgotten)
     }

@@ -30,9 +30,11 @@ use std::collections::BTreeMap;
 
 use gabion_rule::manual::Name as ManualName;
 use gabion_rule::{Key, Order, Share};
-use gabion_wire::internal::{FormerKey, ManualBytes, ManualEntry, write_former, write_names};
 use gabion_wire::limits::MAX_FLAG_VERSION;
-use gabion_wire::{EraEntry, FlagEntry, FrameWriter, Tombstone};
+use gabion_wire::{
+    EraEntry, FlagEntry, FormerKey, FrameWriter, ManualBytes, ManualEntry, Tombstone, write_former,
+    write_names,
+};
 use thiserror::Error;
 
 mod former;

@@ -68,9 +68,6 @@ impl Denial<'_> {
     /// As [`Denial::record`]. With `events`, the denial also enters the history, and a ban goes to
     /// the webhook as well as the log. `key_name` gives the key's text and how to mask it.
     /// `banned_client` is the client, if an operator's ban of its network caused the denial.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(never)]
     pub fn record_with(
         &self,

@@ -43,7 +43,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{self, JoinHandle, Thread};
 use std::time::{Duration, Instant};
 
-use gabion_driver::internal::{Billing, ResetListener};
+use gabion_driver::{Billing, ResetListener};
 use gabion_pipeline::thresholds::Level;
 use gabion_pipeline::{Finding, Store};
 use gabion_rule::receiver::Receiver;

@@ -17,10 +17,7 @@
 //! 5. [`billing`] remembers who was a customer.
 //! 6. [`events`] logs and posts what has happened. It owns the history and the customers' names.
 //! 7. [`denied`] records a denial in the history, and the start of a ban as an event.
-//!
-//! Unstable. Use the crate `gabion`, which re-exports the items that stay compatible.
 
-#![doc(hidden)]
 #![forbid(unsafe_code)]
 
 pub mod billing;

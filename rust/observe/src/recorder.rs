@@ -61,9 +61,6 @@ impl Samples {
     }
 
     /// Formats a key's entries as text, together with the setting that says how to mask it.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn name(&self, entries: &[Entry<'_>]) -> Name {
         let (text, _) = self.formatter.entries(entries.iter().copied());
         Name {

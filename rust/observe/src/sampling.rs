@@ -53,18 +53,12 @@ impl Samples {
 
     /// Whether the busiest networks of clients are sampled too. A network shows an address, so it
     /// is not sampled if values are hashed.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn lists_networks(&self) -> bool {
         self.keys.is_some() && self.formatter.shows_values()
     }
 
     /// Records the key under which one rule has decided a sampled request. `entries` are the names
     /// and values that make up the key.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn record_key(&self, rules: &impl Rules, found: Finding<'_>, entries: &[Entry<'_>]) {
         let Some(keys) = &self.keys else { return };
         let sample = KeySample {

@@ -16,18 +16,12 @@ pub const UNMATCHED_MIN: u64 = 100;
 
 impl RuleStats {
     /// Notes a match at this cluster time.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline]
     pub fn note_match(&self, now_ns: u64) {
         self.0[LAST_MATCH].store(now_ns / 1_000_000_000, Relaxed); // a statistic needs no ordering
     }
 
     /// The time of the rule's last match, in seconds since 1970; `None` if it has had none.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline]
     pub fn last_match_s(&self) -> Option<u64> {
         let seconds = self.0[LAST_MATCH].load(Relaxed);
@@ -35,9 +29,6 @@ impl RuleStats {
     }
 
     /// Counts a request that lacked the rule's key. Returns how many have.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn note_absent(&self) -> u64 {
         self.0[Counter::Absent as usize].fetch_add(1, Relaxed) + 1
     }

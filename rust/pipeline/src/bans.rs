@@ -82,9 +82,6 @@ impl Ban {
 
 impl Check {
     /// Whether an operator has banned its key or its client.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline]
     pub fn is_banned_by_hand(&self) -> bool {
         matches!(self.standing, Standing::Banned { .. })
@@ -92,7 +89,6 @@ impl Check {
 
     /// Whether its denials are only reported: by its rule's mode, or by the adapter's own dry run
     /// (`is_trial`).
-    #[doc(hidden)]
     #[inline]
     pub fn is_dry_run(&self) -> bool {
         self.mode == Mode::DryRun || self.is_trial

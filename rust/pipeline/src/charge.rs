@@ -129,9 +129,6 @@ impl Batch {
     }
 
     /// The first half of [`Batch::decide`]: charges the counters, and sets each verdict.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn charge(&mut self, store: &impl Store, now_ns: u64) -> Charged {
         let Route {
@@ -158,9 +155,6 @@ impl Batch {
     }
 
     /// The second half of [`Batch::decide`]: passes each finding to `record`, and summarises them.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn report(
         &self,

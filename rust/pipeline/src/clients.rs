@@ -22,8 +22,8 @@ use std::net::IpAddr;
 use gabion_rule::manual::Kind;
 use gabion_rule::network::{Network, hops_in, network_in};
 use gabion_rule::{RuleIdx, RuleTable};
+use gabion_table::Hold;
 use gabion_table::denied::DeniedKeys;
-use gabion_table::internal::Hold;
 
 use crate::{Descriptor, Entry};
 

@@ -84,9 +84,6 @@ impl<'e> Descriptor<'e> {
     /// rather than an explanation. A lookup list (such as customers and their plans) that is
     /// missing or stale then records that a request has depended on it, so that a usage export can
     /// say that it may lack hits. spec: use-14
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(never)]
     pub fn with_attributes_of<T>(
         self,
@@ -132,9 +129,6 @@ impl<'e> Descriptor<'e> {
 
     /// The request's *tenant* in the queue of `rule`: a hash of its value of `fair_by`. A queue
     /// serves its tenants in turn.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn tenant(self, rules: &impl Rules, rule: RuleIdx) -> Tenant {
         let table = rules.table();
         if table.rule(rule).map(|rule| rule.matching) != Some(Matching::Request) {

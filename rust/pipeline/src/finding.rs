@@ -74,7 +74,6 @@ impl<'b> Finding<'b> {
 
     /// The limit to report, in full, since the reading saturates it to 32 bits. It is 0 for a key
     /// whose own limit is 0, and for a banned key that has no limit to show.
-    #[doc(hidden)]
     #[inline]
     pub fn limit(self) -> u64 {
         let saturated = self.charge.verdict.reading.limit.into();
@@ -92,7 +91,6 @@ impl<'b> Finding<'b> {
     /// That is [`Finding::recorded_hits`], or the weight of what the check holds while its request
     /// runs: a concurrency slot, or the reservation of an estimated cost. A new ban weighs one hit,
     /// so that peers learn of it soon.
-    #[doc(hidden)]
     #[inline]
     pub fn weight(self, denied: bool) -> u32 {
         if !denied && self.check.holds() {
@@ -109,7 +107,6 @@ impl<'b> Finding<'b> {
 
     /// Whether it is a refund of more than could be given back. A refund never denies, so its
     /// verdict's `Denied` is used to say this.
-    #[doc(hidden)]
     #[inline]
     pub fn is_short_refund(self) -> bool {
         self.check.refund && self.charge.verdict.outcome == Outcome::Denied
@@ -261,9 +258,6 @@ impl<'b> Summary<'b> {
     }
 
     /// The hits of all descriptors on the counter of `check`, whose sum must fit within its limit.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn hits_with(&self, check: &Check) -> u64 {
         hits_with(self.checks, check)
     }
@@ -301,9 +295,6 @@ impl<'b> Summary<'b> {
     }
 
     /// The checks of the findings.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline]
     pub fn checks(&self) -> &'b [Check] {
         self.checks

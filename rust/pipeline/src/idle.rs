@@ -47,9 +47,6 @@ const RESTING: u64 = 2;
 impl Allowance {
     /// Whether an adapter in this process reports all its requests to this `Allowance`, which
     /// counts the hits that may wait for the next poll.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn is_attached(&self) -> bool {
         self.attached.load(SeqCst)
     }

@@ -34,47 +34,27 @@ use gabion_table::in_flight::{Slot, Slots};
 use gabion_table::{Charge, Mem, Overdraft, Table};
 use smallvec::SmallVec;
 
-/// Unstable.
-#[doc(hidden)]
 pub mod activity;
-#[doc(hidden)]
 pub mod bans;
-/// Unstable.
-#[doc(hidden)]
 pub mod caller;
 mod charge;
-/// Unstable.
-#[doc(hidden)]
 pub mod clients;
 mod descriptor;
-#[doc(hidden)]
 pub mod exact;
 mod finding;
-/// Unstable.
-#[doc(hidden)]
 pub mod idle;
-/// Unstable.
-#[doc(hidden)]
 pub mod leases;
-/// Unstable.
-#[doc(hidden)]
 pub mod lifecycle;
 mod manual;
 mod metered;
 mod own_limit;
 mod prepared;
-/// Unstable.
-#[doc(hidden)]
 pub mod prices;
 mod reference;
-/// Unstable.
-#[doc(hidden)]
 pub mod run;
 mod scaled;
 mod select;
 pub mod stats;
-/// Unstable.
-#[doc(hidden)]
 pub mod thresholds;
 mod waits;
 pub mod wake;
@@ -84,8 +64,6 @@ use clients::Client;
 pub use descriptor::{Descriptor, Entry};
 pub use finding::{Finding, Summary};
 use own_limit::Standing;
-/// Unstable.
-#[doc(hidden)]
 pub use own_limit::standing_of;
 pub use prepared::Prepared;
 use prices::PricedBy;
@@ -112,18 +90,11 @@ pub trait Rules {
     /// Reports that the attribute which a rule's `limit_from` names holds no valid limit, so that
     /// the tier's or the rule's limit applies. It also reports a limit that the rule can only
     /// approximate.
-    #[doc(hidden)]
     fn report_invalid_limit(&self, _rule: RuleIdx, _error: &RuleError) {}
     /// Reports that a request has no number for an attribute of a rule's price.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     fn report_invalid_price(&self, _rule: RuleIdx, _attribute: &str) {}
     /// The text, such as `$remote_addr`, from which nginx makes one entry of a rule's descriptor.
     /// It helps to order a request's queues.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     fn key_template(&self, _rule: RuleIdx, _position: usize) -> Option<&str> {
         None
     }
@@ -140,40 +111,28 @@ pub trait Store {
     fn legacy_key(&self, check: &Check) -> Option<Key>;
     /// The slots in use. Checks that need them fail open (are admitted uncounted) if there is no
     /// such table.
-    #[doc(hidden)]
     fn slots(&self) -> Option<&dyn Slots> {
         None
     }
     /// Whether a check's rule is replicated, so that peers learn of its slots and its bans.
-    #[doc(hidden)]
     fn is_shared(&self, _check: &Check) -> bool {
         true
     }
     /// [`Ban::of`] a check. Without it, rules ban nobody.
-    #[doc(hidden)]
     fn ban(&self, _check: &Check) -> Option<Ban> {
         None
     }
     /// The request's client, if it is banned or exempt. Called only while some network is.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     fn client(&self, _keys: &DeniedKeys, _now_ms: u64) -> Option<Client> {
         None
     }
     /// The same for an address that a proxy has forwarded, and that only a check's key has.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     fn client_in_key(&self, _check: &Check, _keys: &DeniedKeys, _now_ms: u64) -> Option<Client> {
         None
     }
     /// Whether a check's key has an address. If the request's client is only *presumed*, from some
     /// entry that looks like an address and may thus be forged, its exemption lifts only such
     /// checks.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     fn counts_by_address(&self, _check: &Check) -> bool {
         false
     }
@@ -206,16 +165,11 @@ pub struct Check {
     /// The position of the descriptor in the request.
     pub descriptor: usize,
     /// Not [`BanState::Off`] if its rule has `ban`. A decision sets the result.
-    #[doc(hidden)]
     pub ban: BanState,
     /// Set if it is charged as an enforced check, but the adapter only reports its denial, as in
     /// the dry run of an nginx directive. Unlike `Mode::DryRun`, it does not count past the limit.
-    #[doc(hidden)]
     pub is_trial: bool,
     /// Set if its rule has `notify`, which raises an event when a key reaches a share of its limit.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub notifies: bool,
     /// Set by [`Batch::apply`] if one member, the key's *owner*, grants the quota to all others.
     /// The per-member shares of `pace: paced` then do not apply.
@@ -276,7 +230,6 @@ impl Check {
     }
 
     /// The same check for a rule with a [`RuleTable::meter`], and this limit in hits.
-    #[doc(hidden)]
     #[inline]
     pub fn metered(mut self, meter: Meter, full_limit: u64) -> Self {
         self.meter = meter;
@@ -292,35 +245,30 @@ impl Check {
     }
 
     /// How its rule measures requests.
-    #[doc(hidden)]
     #[inline]
     pub fn meter(&self) -> &Meter {
         &self.meter
     }
 
     /// Its limit in hits; `None` for a plain check, whose limit the table applies itself.
-    #[doc(hidden)]
     #[inline]
     pub fn full_limit(&self) -> Option<u64> {
         (self.full_limit > 0).then_some(self.full_limit)
     }
 
     /// Whether it holds a slot or a reservation while its request runs.
-    #[doc(hidden)]
     #[inline]
     pub fn holds(&self) -> bool {
         self.meter.holds != Holds::Nothing && !self.is_passive()
     }
 
     /// Whether it reserves its hits.
-    #[doc(hidden)]
     #[inline]
     pub fn reserves(&self) -> bool {
         self.holds() && self.meter.holds == Holds::Reservation
     }
 
     /// The charge that ends this reservation: `cost`, or else the estimate. spec: slt-8
-    #[doc(hidden)]
     pub fn settled(mut self, cost: Option<u64>) -> Self {
         self.counted = Counted::Late;
         self.hits = cost.unwrap_or(self.hits);
@@ -349,10 +297,8 @@ pub struct Batch {
     rulings: Vec<(usize, Ruling)>,
     /// Set by an adapter that releases [`Batch::slots`]. Otherwise decisions take none, and
     /// charge the estimates of reservations at once.
-    #[doc(hidden)]
     pub takes_slots: bool,
     /// The slots that decisions have taken, until the adapter removes them.
-    #[doc(hidden)]
     pub slots: SmallVec<[Slot; 8]>,
     /// This field and the next two are working memory of a selection, kept here so that a reused
     /// batch need not set it up again. This one has the flags that have been read.
@@ -376,18 +322,12 @@ impl Batch {
 
     /// Makes the batch cache the first part of each key's hash, and forget what it has cached so
     /// far. Until the next call, it must be used with one table of rules and one secret.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn cache_key_states(&mut self) {
         self.key_states = KeyStates::with_room();
     }
 
     /// Forgets what the life cycle of an earlier request has left, before the batch is reused. It
     /// does not release any slots.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn forget_life_cycle(&mut self) {
         self.takes_slots = false;
         self.rulings.clear();
@@ -395,7 +335,6 @@ impl Batch {
     }
 
     /// The checks that must be [settled](Check::settled) if the request is admitted.
-    #[doc(hidden)]
     pub fn reservations(&self) -> impl Iterator<Item = Check> + '_ {
         self.checks.iter().copied().filter(Check::reserves)
     }

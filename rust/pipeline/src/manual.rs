@@ -73,9 +73,6 @@ impl Check {
 
     /// The request's client, if a ban of its network has denied this check. `None` if only its key
     /// is banned.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline]
     pub fn banned_client(&self, store: &impl Store, now_ns: u64) -> Option<Client> {
         if !self.is_banned_by_hand() {

@@ -168,7 +168,6 @@ impl Batch {
     /// has room, counting the slots of peers, it takes all slots and calls `add` with each check's
     /// statistics. Otherwise it takes none and returns false, and the caller makes a full decision.
     /// It does the same if a key may have a manual ban or exemption.
-    #[doc(hidden)]
     #[inline]
     pub fn take_if_free(&mut self, store: &impl Store, add: impl Fn(&Check, Counter, u64)) -> bool {
         let Some(table) = store.slots() else {

@@ -47,7 +47,6 @@ impl Prepared {
 
     /// As [`Prepared::with`], for [`Prepared::decide_by`]. The caller knows that the rule depends
     /// only on its key, and does not affect other rules.
-    #[doc(hidden)]
     pub fn with_any_key(
         mut self,
         table: &RuleTable,
@@ -103,7 +102,6 @@ impl Prepared {
     }
 
     /// As [`Prepared::decide`]. A rule with several values has no hasher.
-    #[doc(hidden)]
     pub fn decide_by<const ONE: bool>(
         &mut self,
         table: &Table<impl Mem>,
@@ -128,7 +126,6 @@ impl Prepared {
     }
 
     /// The check and the hasher, if there is one rule with one value.
-    #[doc(hidden)]
     pub fn only(&mut self) -> Option<(&Check, &mut ValueHasher)> {
         match (&*self.batch.checks, self.hashers.first_mut()) {
             ([check], Some(Some(hasher))) => Some((check, hasher)),
@@ -138,7 +135,6 @@ impl Prepared {
 
     /// As [`Finding::count`], for a hit that [`Table::admit_hit`] has admitted. A caller can pass
     /// the check from `only` straight to that method, and then has no finding.
-    #[doc(hidden)]
     pub fn count_hit(reading: &Reading, add: impl Fn(Counter, u64)) {
         count_outcome(Counter::Allowed, is_near(reading.used, reading.limit), &add);
         add(Counter::Hits, 1);

@@ -108,9 +108,6 @@ impl Check {
 
     /// Gives the check the estimate that its adapter has for all rules, unless its rule's price
     /// comes first.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline]
     pub fn assume(&mut self, estimate: u64) {
         match self.priced {

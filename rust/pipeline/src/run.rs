@@ -80,9 +80,6 @@ impl Batch {
     ///
     /// `now_ns` gives the time in a zone, which is one counter table. It is called only if the
     /// counters are read. If the request is admitted, `count` gets each finding and that time.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn run<R: Rules, F: FnMut(usize, RuleIdx, Dropped)>(
         &mut self,
@@ -140,9 +137,6 @@ impl Batch {
 
     /// The check of a sole rule for a value. `generation` is the rule's reset generation, which is
     /// hashed into the key.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn sole_check(
         &mut self,
@@ -167,9 +161,6 @@ impl Batch {
     /// the check only if the request is not admitted here. With `is_rare`, nothing is charged,
     /// because the adapter has more to do first, as with [`Selector::mark_rare`]. An admitted
     /// request gets only the figures for its headers.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn run_sole<S: Store>(
         &mut self,
@@ -312,18 +303,12 @@ fn shown_of(admitted: &Charge) -> Shown {
 
 impl Finding<'_> {
     /// [`Finding::shown`] for a finding that [`Batch::run`] has admitted.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn shown_admitted(self) -> Shown {
         shown_of(self.charge)
     }
 
     /// [`Finding::count`] for a finding that [`Batch::run`] has admitted.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn count_admitted(self, add: impl Fn(Counter, u64)) {
         let reading = &self.charge.verdict.reading;

@@ -223,9 +223,6 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     }
 
     /// As [`Selector::whole`], for an adapter that has the domain's program.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn whole_in(
         &mut self,
@@ -285,9 +282,6 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     }
 
     /// As [`Selector::domain`], for an adapter that has the domain's program.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn program(
         &mut self,
@@ -409,9 +403,6 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     }
 
     /// Adds a check that the adapter has made for one of its own directives.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn add_check(&mut self, check: Check) {
         self.selected.is_rare |= self.scene.rules.table().is_rare(check.rule);
@@ -419,9 +410,6 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     }
 
     /// The key of a value under a rule that counts each value of one entry.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn key_of_value(&mut self, rule: RuleIdx, value: &[u8]) -> Option<Key> {
         let table = self.scene.rules.table();
@@ -429,9 +417,6 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     }
 
     /// Keeps [`Batch::run`] from charging the request, because the adapter has more to do first.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn mark_rare(&mut self) {
         self.selected.is_rare = true;

@@ -289,7 +289,6 @@ pub struct RuleCounts {
 
 impl RuleCounts {
     /// Collects a rule's counters from wherever they are stored.
-    #[doc(hidden)]
     pub fn read(get: impl Fn(Counter) -> u64) -> Self {
         use Counter::*;
         Self {

@@ -12,7 +12,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_node::internal::Renumbering;
+use gabion_node::Renumbering;
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::DirtyRow;
 

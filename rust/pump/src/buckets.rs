@@ -33,8 +33,7 @@ mod lone;
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_admit::GcraPlan;
-use gabion_node::internal::Renumbering;
-use gabion_node::{Node, Now, Record, Slot};
+use gabion_node::{Node, Now, Record, Renumbering, Slot};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::{DirtyRow, SubSpec};
 

@@ -24,8 +24,7 @@ use gabion_admit::period::Priority;
 use gabion_admit::{Crowd, Verdict};
 use gabion_rule::{CounterIdentity, Key, RuleIdx};
 use gabion_table::denied::DeniedKeys;
-use gabion_table::internal::Loss;
-use gabion_table::{Announced, DirtyRow, Forget, Level, Mem, Publish, Renewal, Table};
+use gabion_table::{Announced, DirtyRow, Forget, Level, Loss, Mem, Publish, Renewal, Table};
 
 /// The identity that marks a rule given to [`crate::Pump::new`] as local.
 ///
@@ -131,21 +130,17 @@ pub trait Counters {
 
     /// The verdict on (hits, limit) without charging them, and by the whole limit, even where
     /// `pace: paced` gives each member only a share of it.
-    #[doc(hidden)]
     fn peek(&self, _rule: RuleIdx, _key: Key, _ask: (u32, u32), _now_ns: u64) -> Option<Verdict> {
         None
     }
 
     /// A hint that the rows of these keys are about to be written.
-    #[doc(hidden)]
     fn prefetch_rows(&self, _rule: RuleIdx, _keys: &[Key]) {}
 
     /// Makes decisions on a rule allow for refunds.
-    #[doc(hidden)]
     fn expect_refunds(&self, _rule: RuleIdx) {}
 
     /// Whether a rule may have refunds.
-    #[doc(hidden)]
     fn has_refunds(&self, _rule: RuleIdx) -> bool {
         false
     }
@@ -153,21 +148,16 @@ pub trait Counters {
     /// A rule's priority, which decides whose counts are kept when memory is full. The priority
     /// depends on whether keys have limits of their own, which the pump's copy of the rule does not
     /// show.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     fn priority(&self, _rule: RuleIdx) -> Option<Priority> {
         None
     }
 
     /// Lowers the debt of a token bucket: [`Table::lower_level`]. `Announced` says how many of a
     /// row's local hits the node has. `ticks` does not include the others, so the table adds them.
-    #[doc(hidden)]
     fn lower_level(&self, _: RuleIdx, _: Key, _ticks: u64, _: Announced<'_>, _now_ns: u64) {}
 
     /// As `merge_level`, but less the local refunds that the node does not have yet, which raising
     /// the debt would otherwise undo: [`Table::merge_net_level`].
-    #[doc(hidden)]
     fn merge_net_level(
         &self,
         rule: RuleIdx,
@@ -181,32 +171,23 @@ pub trait Counters {
 
     /// Records that a rule lacks counts of an epoch, so that a usage export can say that it is
     /// incomplete: [`Table::note_loss`].
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     fn note_loss(&self, _rule: RuleIdx, _loss: Loss, _epoch: u64, _now_ns: u64) {}
 
     /// Lists those records: [`Table::each_loss`].
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     fn each_loss(&self, _f: &mut dyn FnMut(RuleIdx, Loss, u64)) {}
 
     /// The member's denied and banned keys.
-    #[doc(hidden)]
     fn denied_keys(&self) -> Option<&Arc<DeniedKeys>> {
         None
     }
 
     /// Whether another pump has taken over some of the rows, as after an nginx reload. This pump
     /// must then not announce them, or their hits could count twice. spec: pmp-17
-    #[doc(hidden)]
     fn is_superseded(&self) -> bool {
         false
     }
 
     /// Whether any key has a row.
-    #[doc(hidden)]
     fn has_rows(&self) -> bool {
         false
     }

@@ -20,10 +20,9 @@ mod releases;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use gabion_node::Node;
-use gabion_node::internal::{Arrival, Peer};
+use gabion_node::{Arrival, Node, Peer};
 use gabion_rule::in_flight::{Report, Transfer};
-use gabion_wire::internal::{Answer, LeaseRole, Parcel, Release};
+use gabion_wire::{Answer, LeaseRole, Parcel, Release};
 
 use crate::limits::MS;
 use handover::Handover;

@@ -29,7 +29,7 @@ use gabion_rule::denied::{Dated, Denials, RECENT_MS, Scope};
 use gabion_rule::manual::Topic;
 use gabion_rule::secret::UNSENT;
 use gabion_table::denied::{DeniedKeys, Entry, Subject};
-use gabion_table::internal::manual_of;
+use gabion_table::manual_of;
 use gabion_wire::{KeyReset, Tombstone};
 
 /// The interval between rounds, for every [`PEERS_PER_ROUND`] peers.

@@ -27,13 +27,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gabion_admit::exact::{Claim, Counter, Ending, Lapse, Ruling, Timeout};
-use gabion_node::internal::{Renumbering, Waiter};
 use gabion_node::ownership::{Books, Event, ExactStatus, Ownership, Times};
-use gabion_node::{Node, Now};
+use gabion_node::{Node, Now, Renumbering, Waiter};
 use gabion_rule::RuleIdx;
 use gabion_table::in_flight::{Slot, Slots as _};
-use gabion_wire::Message;
-use gabion_wire::internal::{LeaseRole, Release};
+use gabion_wire::{LeaseRole, Message, Release};
 
 use crate::Pump;
 use crate::buckets::Member;
@@ -144,9 +142,6 @@ impl Grants {
     }
 
     /// Queues an instruction for the next turn.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn instruct(&mut self, instruction: Instruction) {
         match instruction {
             // The courier runs in `deliver`, and needs no turn of the protocol.
@@ -158,9 +153,6 @@ impl Grants {
     }
 
     /// Queues [`Instruction::Recall`], unless no request can be waiting.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn recall(&mut self) {
         if self.is_enabled() {
             self.commands.push(Instruction::Recall);
@@ -169,9 +161,6 @@ impl Grants {
 
     /// Delivers releases and leases. Call it before each [`Grants::turn`]. Returns the results of
     /// [`Instruction::Release`], by ticket.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn deliver(
         &mut self,
         node: &mut Node,
@@ -207,17 +196,11 @@ impl Grants {
     }
 
     /// Starts to hand the leases over. What is left at `until_ns` is given up.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn hand_over_leases(&mut self, until_ns: u64) {
         self.courier.leave(until_ns);
     }
 
     /// Whether the hand-over of leases has ended.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn has_handed_over_leases(&self, mono_ns: u64) -> bool {
         self.courier.is_done(mono_ns)
     }
@@ -225,9 +208,6 @@ impl Grants {
     /// The weight of the slots that peers held when they fell silent, since the last call. A slot's
     /// *weight* is how much of its limit it takes. Those slots no longer count here, although their
     /// requests may still run.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn take_lost_weight(&mut self) -> u64 {
         std::mem::take(&mut self.lost_weight)
     }

@@ -27,7 +27,6 @@ mod counters;
 mod courier;
 mod denials;
 mod grants;
-pub mod internal;
 pub mod limits;
 mod phase;
 mod pump;
@@ -40,9 +39,10 @@ mod slots;
 mod timeline;
 
 pub use counters::{Counters, Joined, LOCAL};
-#[doc(hidden)]
-pub use grants::{Command, Grants};
+pub use courier::{Fate, Lessor};
+pub use grants::{Command, Grants, Instruction};
 pub use limits::Tunables;
+pub use phase::{Connection, Phase, READY_AT_LAST_NS, READY_WITHOUT_PEERS_NS, Readiness};
+pub use pump::reload::Reload;
 pub use pump::{Pump, PumpStats, Turn};
-#[doc(hidden)]
 pub use slots::{InFlight, Leases};

@@ -37,8 +37,7 @@ use gabion_admit::period::{Periods, Priority};
 use gabion_node::limits::FUTURE_EPOCHS_MAX;
 use gabion_node::{Effect, Node, Now, Slot};
 use gabion_rule::{Key, RuleIdx};
-use gabion_table::internal::Loss;
-use gabion_table::{DirtyRow, SubSpec};
+use gabion_table::{DirtyRow, Loss, SubSpec};
 
 use crate::bases::{Bases, FutureTotals, RowHistory};
 use crate::buckets::{Buckets, Member};
@@ -449,29 +448,21 @@ impl Pump {
 
     /// After a turn, whether the first pass over the table is complete, so that the node has all
     /// local counts. spec: pmp-7
-    #[doc(hidden)]
     pub fn has_read_table(&self) -> bool {
         self.has_read
     }
 
     /// Whether the table lacks token buckets that wait for the node to catch up. spec: bkt-13
-    #[doc(hidden)]
     pub fn has_waiting_keys(&self) -> bool {
         self.buckets.has_waiting_keys()
     }
 
     /// Whether the last turn left totals in the node that the table lacks.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn has_totals_waiting(&self) -> bool {
         self.has_totals_waiting
     }
 
     /// Records whether the driver has its socket and its peer set, which readiness depends on.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_connection(&mut self, connection: Connection) {
         self.startup.connection = Some(connection);
     }
@@ -483,35 +474,23 @@ impl Pump {
     }
 
     /// How far the member has caught up, as of the last turn.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn phase(&self) -> Phase {
         self.startup.phase
     }
 
     /// Whether the member has reached [`Phase::Warm`], and has since written all of the node's
     /// counts to the table.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn is_warm(&self) -> bool {
         self.startup.has_written
     }
 
     /// Whether a key that is reset now gets its new row in the next turn.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn takes_resets(&self) -> bool {
         self.may_rebuild()
     }
 
     /// How long the driver may go without a turn if no request comes. It is 0 while the pump or the
     /// node has work left. spec: pmp-18
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn longest_rest_ns(&self, node: &Node, grants: &Grants, now: Now) -> u64 {
         // A *rest* is a long sleep until the next request. Its timer is too coarse for sending.
         let is_sending = node.has_urgent_rows() || !node.is_drained();

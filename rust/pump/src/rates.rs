@@ -27,8 +27,7 @@
 
 use std::collections::BTreeMap;
 
-use gabion_node::internal::Renumbering;
-use gabion_node::{Now, Record, Slot};
+use gabion_node::{Now, Record, Renumbering, Slot};
 use gabion_rule::{Key, RuleIdx};
 
 use crate::buckets::Member;

@@ -145,9 +145,6 @@ pub enum RuleError {
     },
     /// The attribute that `limit_from` names gives a request a limit that is too small or too large
     /// for its rule to count. This is only a warning, and rejects no rule.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[error("the rule cannot count this limit, so the nearest that it can count applies")]
     LimitApproximated,
     /// Two settings exclude each other.

@@ -84,9 +84,6 @@ impl RuleTable {
     /// Evaluates a program's rules with `match: request`, and visits each outcome in configuration
     /// order. With `Scan::Indexed`, a large domain skips the rules that its index excludes. See
     /// [`RuleTable::for_each_request_rule`].
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn evaluate_all(
         &self,
@@ -108,18 +105,12 @@ impl RuleTable {
     ///
     /// It can if no rule has `replaces` or `last`, and the domain's rules are all scanned rather
     /// than selected through an index.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn is_flat(&self, program: &Program, scan: Scan) -> bool {
         !self.any_aside() && program.requests.is_scanned(scan)
     }
 
     /// Runs each step of a program, and visits its outcome.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn evaluate_each(
         &self,
@@ -194,9 +185,6 @@ impl RuleTable {
     ///
     /// # Errors
     /// Why the rule does not apply.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(never)]
     pub fn evaluate(
         &self,
@@ -262,10 +250,7 @@ impl RuleTable {
     ///
     /// # Errors
     /// Why the rule does not apply.
-    ///
-    /// Unstable.
     // spec: pol-8, ord-7
-    #[doc(hidden)]
     #[inline(always)]
     pub fn evaluate_entries(
         &self,
@@ -312,9 +297,6 @@ impl RuleTable {
     }
 
     /// The key of a value under a rule that has one entry. `None` if there is no such rule.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn key_of_sole_value(
         &self,
@@ -366,9 +348,6 @@ impl RuleTable {
     ///
     /// # Errors
     /// Why the request does not supply the key.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn read_key<'v>(
         &'v self,

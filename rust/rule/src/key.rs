@@ -55,7 +55,6 @@ impl Key {
     /// have this key, so other rules need no second lookup. The key's second half spells `refund`
     /// in ASCII.
     // spec: bud-6
-    #[doc(hidden)]
     pub const REFUND_MARK: Key = Key {
         a: 0,
         b: 0x7265_6675_6e64,
@@ -64,13 +63,11 @@ impl Key {
     /// The key under which this key's refunds are counted. Replicated counts only grow, so a refund
     /// cannot be subtracted from the key's own count.
     // spec: bud-5
-    #[doc(hidden)]
     pub fn refunds(self) -> Key {
         Key::new(self.a + REFUNDS_OFFSET.a, self.b + REFUNDS_OFFSET.b)
     }
 
     /// The inverse of [`Key::refunds`].
-    #[doc(hidden)]
     pub fn refunded(self) -> Key {
         Key::new(
             self.a.wrapping_sub(REFUNDS_OFFSET.a),
@@ -80,7 +77,6 @@ impl Key {
 
     /// The 64-bit id under which the key's requests in flight are counted.
     // spec: slt-2
-    #[doc(hidden)]
     #[inline]
     pub fn slot_id(self) -> u64 {
         // `a` fills bits 0 to 47, and `b` bits 16 to 63: a = 0xff_00ff, b = 0x0f give 0xf0_00ff.

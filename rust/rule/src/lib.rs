@@ -20,29 +20,18 @@
 #![forbid(unsafe_code)]
 
 mod algorithm;
-/// Unstable.
-#[doc(hidden)]
 pub mod amounts;
 pub mod attributes;
-/// Unstable.
-#[doc(hidden)]
 pub mod billed;
 mod bindings;
-/// Unstable.
-#[doc(hidden)]
 pub mod blocked_proxies;
 mod canonical;
 mod condition;
 mod conflicts;
 mod control;
-/// Unstable.
-#[doc(hidden)]
 pub mod cost;
 mod denial;
-#[doc(hidden)]
 pub mod denied;
-/// Unstable.
-#[doc(hidden)]
 pub mod dependencies;
 mod duration;
 mod error;
@@ -50,59 +39,33 @@ mod evaluate;
 mod explain;
 mod extensions;
 mod identity;
-/// Unstable.
-#[doc(hidden)]
 pub mod in_flight;
 mod index;
 mod key;
 mod key_states;
 pub mod limits;
-/// Unstable.
-#[doc(hidden)]
 pub mod lists;
 mod log_line;
 mod lookalikes;
-/// Unstable.
-#[doc(hidden)]
 pub mod manual;
 mod matches;
 mod meter;
-/// Unstable.
-#[doc(hidden)]
 pub mod network;
-/// Unstable.
-#[doc(hidden)]
 pub mod normal_form;
-/// Unstable.
-#[doc(hidden)]
 pub mod notify;
-/// Unstable.
-#[doc(hidden)]
 pub mod on_off;
 pub mod options;
 mod overdraft;
 mod override_unit;
-/// Unstable.
-#[doc(hidden)]
 pub mod overrides;
-/// Unstable.
-#[doc(hidden)]
 pub mod own_limits;
 mod pace;
 pub mod policy;
 mod precedence;
-/// Unstable.
-#[doc(hidden)]
 pub mod price;
-/// Unstable.
-#[doc(hidden)]
 pub mod program;
-/// Unstable.
-#[doc(hidden)]
 pub mod queue;
 mod rate;
-/// Unstable.
-#[doc(hidden)]
 pub mod receiver;
 pub mod reference;
 pub mod registry;
@@ -110,11 +73,7 @@ mod request;
 mod request_index;
 mod rule;
 mod scalar;
-/// Unstable.
-#[doc(hidden)]
 pub mod secret;
-/// Unstable.
-#[doc(hidden)]
 pub mod shared_ban;
 mod spec;
 mod step;
@@ -135,7 +94,6 @@ pub use key::{Key, KeyHasher, ValueHasher};
 pub use limits::MAX_MATCHED_RULES;
 pub use log_line::{LogLine, LogValues};
 pub use matches::{MatchReport, Matches};
-#[doc(hidden)]
 pub use meter::{Holds, Meter};
 pub use overdraft::Overdraft;
 pub use override_unit::OverrideUnit;

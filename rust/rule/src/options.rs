@@ -263,7 +263,6 @@ impl Extensions {
     ///
     /// # Errors
     /// `text` is not a valid value.
-    #[doc(hidden)]
     pub fn set(&mut self, key: &str, text: &str) -> Result<(), RuleError> {
         let option = OPTIONS.iter().find(|option| option.key == key);
         match option.map(|option| option.input) {

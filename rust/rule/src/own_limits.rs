@@ -443,9 +443,6 @@ pub fn of_request(
 }
 
 /// The value by which a rule selects the tier of a request.
-///
-/// Unstable.
-#[doc(hidden)]
 pub fn tier_value<'v>(
     table: &RuleTable,
     index: RuleIdx,

@@ -143,9 +143,6 @@ impl Programs {
 
 impl RuleTable {
     /// The program of a domain; `None` if the domain has no enabled rule.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline]
     pub fn program(&self, domain: &[u8]) -> Option<&Arc<Program>> {
         self.programs.by_domain.get(domain)
@@ -156,9 +153,6 @@ impl RuleTable {
     ///
     /// That is also true of an index beyond the rules, which stands for a limit that the caller
     /// sent with its request.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn is_rare(&self, rule: RuleIdx) -> bool {
         self.step(rule).is_none_or(|step| step.is_rare)

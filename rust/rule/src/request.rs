@@ -233,9 +233,6 @@ impl Aside {
     /// Records that a rule might apply, but cannot be evaluated until a lookup has loaded. The rule
     /// still displaces stricter rules, so that they do not limit its requests in its place. spec:
     /// lkp-6
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[cold]
     pub fn note_awaited(&mut self, table: &RuleTable, index: RuleIdx) {
         if table.any_aside() {
@@ -245,9 +242,6 @@ impl Aside {
     }
 
     /// Forgets the rules, for the next request.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn clear(&mut self) {
         self.replacing.clear();
         self.lasts.clear();
@@ -282,9 +276,6 @@ impl Aside {
 
 impl RuleTable {
     /// Whether all rules have `match: request`, so that none matches a whole descriptor.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline]
     pub fn has_only_requests(&self) -> bool {
         self.programs.has_only_requests

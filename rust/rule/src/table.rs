@@ -173,14 +173,12 @@ impl RuleTable {
 
     /// A rule's meter: the unit that it counts in, and whether its requests hold a slot or a
     /// reservation. `None` if the rule only counts single hits.
-    #[doc(hidden)]
     #[inline]
     pub fn meter(&self, rule: RuleIdx) -> Option<&Meter> {
         self.meters.get(usize::from(rule)).filter(|m| !m.is_plain())
     }
 
     /// The rule whose [`Meter::name`] this is. Takes time linear in the rules.
-    #[doc(hidden)]
     pub fn metered(&self, name: u64) -> Option<RuleIdx> {
         let index = self
             .meters
@@ -190,32 +188,24 @@ impl RuleTable {
     }
 
     /// Whether a rule has `concurrency` or `reserve`.
-    #[doc(hidden)]
     pub fn holds(&self, rule: RuleIdx) -> bool {
         self.meter(rule)
             .is_some_and(|meter| meter.holds != Holds::Nothing)
     }
 
     /// Whether any rule has `concurrency` or `reserve`.
-    #[doc(hidden)]
     #[inline]
     pub fn any_holds(&self) -> bool {
         self.any_holds
     }
 
     /// Whether any rule has `queue`.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline]
     pub fn any_queues(&self) -> bool {
         self.any_queues
     }
 
     /// Whether any rule has `delay`.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline]
     pub fn any_delays(&self) -> bool {
         self.any_delays
@@ -223,9 +213,6 @@ impl RuleTable {
 
     /// Whether any rule can make a request wait for another member or in a queue, or hold a
     /// concurrency slot or a reservation.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline]
     pub fn may_park(&self) -> bool {
         self.any_exact | self.any_holds | self.any_queues
@@ -267,7 +254,6 @@ impl RuleTable {
     }
 
     /// Whether any rule has `ban`. Takes time linear in the rules.
-    #[doc(hidden)]
     pub fn any_bans(&self) -> bool {
         self.extensions
             .iter()
@@ -275,7 +261,6 @@ impl RuleTable {
     }
 
     /// The name of a rule's counters on the wire.
-    #[doc(hidden)]
     #[inline]
     pub fn counter_name(&self, rule: RuleIdx) -> Option<u64> {
         Some(self.key_identities.get(usize::from(rule))?.short())

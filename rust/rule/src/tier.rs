@@ -178,9 +178,6 @@ impl Rule {
 
     /// The rule's rate as text, with the period that it was written with, so that plain numbers in
     /// its tiers keep their meaning when the text is parsed again.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn rate_text(&self) -> String {
         self.rate.text_over(self.period_ns())
     }

@@ -95,9 +95,6 @@ pub fn admin_token(path: &str) -> Result<AdminToken, String> {
 }
 
 /// Calls `read` with the name of `path`, and puts that name before its error.
-///
-/// Unstable.
-#[doc(hidden)]
 pub fn named<T>(path: &Path, read: impl FnOnce(&str) -> Result<T, String>) -> Result<T, String> {
     let name = path.display().to_string();
     read(&name).map_err(|why| format!("{name}: {why}"))

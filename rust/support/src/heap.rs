@@ -7,8 +7,8 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-pub use gabion_table::internal::heap::fix_thresholds;
-use gabion_table::internal::heap::trim;
+pub use gabion_table::heap::fix_thresholds;
+use gabion_table::heap::trim;
 
 /// Quicker work cannot have touched much memory.
 const SLOW: Duration = Duration::from_millis(2);

@@ -1,9 +1,6 @@
 //! The small services that the crates above the gossip driver share: reading and watching files, an
 //! HTTP client, log throttles and heap trimming. Nothing here knows about requests or counters.
-//!
-//! Unstable. Use the crate `gabion`, which re-exports the items that stay compatible.
 
-#![doc(hidden)]
 #![forbid(unsafe_code)]
 
 pub mod admin_token;

@@ -71,7 +71,6 @@ impl<M: Mem> Table<M> {
     /// As [`Table::merge_level`], less the local refunds that are not `announced`, which means that
     /// the driver has not collected them yet. Raising the debt would otherwise undo them.
     /// spec: bud-7
-    #[doc(hidden)]
     pub fn merge_net_level(
         &self,
         rule: RuleIdx,

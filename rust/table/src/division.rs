@@ -129,9 +129,8 @@ mod tests {
     use gabion_admit::{GcraPlan, Plan};
     use gabion_rule::RuleIdx;
 
-    use crate::internal::Loss;
     use crate::tests::{S, T0, fixed, key, one};
-    use crate::{RawMem, Table};
+    use crate::{Loss, RawMem, Table};
 
     const DAY: u64 = 86_400 * S;
     const QUOTAS: RuleIdx = 0;

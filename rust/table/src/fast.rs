@@ -309,7 +309,6 @@ impl<M: Mem> Table<M> {
     /// than this row: the rule has had refunds, which are counted in a second row; the rule is also
     /// counted in the way of release 0.1, for a rolling upgrade; or an operator may have banned or
     /// exempted the key.
-    #[doc(hidden)]
     pub fn admit_hit(
         &self,
         rule: RuleIdx,
@@ -368,9 +367,6 @@ impl<M: Mem> Table<M> {
     }
 
     /// Whether the table's rows are too many for the CPU's caches, so that prefetching them pays.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn has_many_rows(&self) -> bool {
         self.stat(Stat::Live) >= LARGE_FROM_ROWS as u64

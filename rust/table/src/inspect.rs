@@ -22,7 +22,6 @@ use crate::word::{Spot, State, TAT_MASK, tagged_count, tagged_epoch, tagged_is_o
 use gabion_rule::{Key, RuleIdx};
 
 /// The state of a row.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RowState {
     /// No row starts here.
@@ -36,7 +35,6 @@ pub enum RowState {
 }
 
 /// A row, word by word. Epochs are the stored 22 bits.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowView {
     /// Rule.
@@ -65,7 +63,6 @@ pub struct RowView {
 
 impl<M: Mem> Table<M> {
     /// Calls `f` with every slot.
-    #[doc(hidden)]
     pub fn inspect(&self, f: &mut dyn FnMut(RowView)) {
         for pool in &self.layout.pools {
             for slot in 0..pool.slots() {
@@ -134,7 +131,6 @@ impl<M: Mem> Table<M> {
     /// - `tag`: the fingerprints of the keys in a *set* of slots, which a lookup searches first;
     /// - `refs`: when each row last denied a request, which protects it from eviction;
     /// - `recent`: the new keys that a set has seen lately, which may evict a row if they return.
-    #[doc(hidden)]
     pub fn describe(&self, i: usize) -> String {
         let layout = &self.layout;
         if i < HEADER_WORDS {
@@ -161,7 +157,6 @@ impl<M: Mem> Table<M> {
 
     /// Sets a free row's generation, for tests of what happens when generations wrap around. The
     /// table must not be in use.
-    #[doc(hidden)]
     pub fn set_generation(&self, rule: RuleIdx, row: u32, generation: u64) {
         if let Some(sub) = self.sub(rule) {
             let fmt = sub.format;
@@ -172,7 +167,6 @@ impl<M: Mem> Table<M> {
 
     /// Splits a head word into its generation, state bits, 22-bit epoch and count. For a token
     /// bucket, the epoch and the count are the high and low bits of its theoretical arrival time.
-    #[doc(hidden)]
     pub fn decode_head(&self, rule: RuleIdx, word: u64) -> Option<(u64, u64, u64, u64)> {
         let fmt = self.sub(rule)?.format;
         let state = fmt.state(word) as u64;

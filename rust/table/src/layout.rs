@@ -98,7 +98,6 @@ pub(crate) const REFS_A_WORD: usize = 16;
 pub(crate) const NARROW_LIMIT: u32 = 1 << 23;
 
 /// Sizes chosen by a test instead of the memory's size.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Geometry {
     /// Rows of a set, 1..=16.

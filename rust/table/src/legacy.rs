@@ -67,9 +67,6 @@ impl<M: Mem> Table<M> {
     }
 
     /// Whether the twin of `rule` has any rows.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn has_legacy_rows(&self, rule: RuleIdx) -> bool {
         let at = self.sub(rule).and_then(|sub| sub.held_at_of(sub.twin?));
@@ -81,9 +78,6 @@ impl<M: Mem> Table<M> {
     /// Whether any rule has refunds, or members of release 0.1 are in the cluster. If neither is
     /// so, a decision can skip [`Table::has_refunds`], and needs a legacy key only if
     /// [`Table::has_legacy_rows`].
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn has_exceptions(&self) -> bool {
         self.has_legacy_peers() || self.mem.load(AT_REFUNDS) != 0

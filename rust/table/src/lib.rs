@@ -28,7 +28,6 @@ mod carry;
 mod charge;
 mod claim;
 mod decide;
-#[doc(hidden)]
 pub mod denied;
 mod dirty;
 mod division;
@@ -36,10 +35,8 @@ mod evict;
 mod fast;
 mod forget;
 mod front;
-#[doc(hidden)]
 pub mod in_flight;
 mod inspect;
-pub mod internal;
 mod layout;
 mod legacy;
 pub mod limits;
@@ -67,11 +64,14 @@ mod worth;
 
 pub use bucket::Level;
 pub use carry::{Carried, Fingerprints, carry, carry_changes};
+pub use denied::clients::{BYTES_WITH_CLIENTS, Hold};
+pub use denied::manual::manual_of;
 pub use inspect::{RowState, RowView};
 pub use layout::Geometry;
+pub use losses::Loss;
 pub use mem::{Fault, Mem};
-pub use raw::RawMem;
-#[doc(hidden)]
+pub use raw::mapped::map_file;
+pub use raw::{RawMem, heap};
 pub use refund::Announced;
 pub use renewal::Renewal;
 pub use types::{
@@ -161,7 +161,6 @@ impl<M: Mem> Table<M> {
     ///
     /// # Errors
     /// As [`Table::format`].
-    #[doc(hidden)]
     pub fn format_with(
         mem: M,
         rules: &[SubSpec],
@@ -173,11 +172,8 @@ impl<M: Mem> Table<M> {
 
     /// [`Table::format_with`] in the layout of [`Table::private`].
     ///
-    /// Unstable.
-    ///
     /// # Errors
     /// As [`Table::format`].
-    #[doc(hidden)]
     pub fn format_with_front(
         mem: M,
         rules: &[SubSpec],
@@ -191,7 +187,6 @@ impl<M: Mem> Table<M> {
     ///
     /// # Errors
     /// As [`Table::attach`].
-    #[doc(hidden)]
     pub fn attach_with(
         mem: M,
         rules: &[SubSpec],
@@ -220,7 +215,6 @@ impl<M: Mem> Table<M> {
     }
 
     /// Words that a table of this geometry needs.
-    #[doc(hidden)]
     pub fn words_needed(rules: &[SubSpec], geometry: Geometry) -> usize {
         // With a geometry, the size is only an upper bound, so any huge one serves.
         Layout::plan(usize::MAX / 64, rules, Some(geometry)).map_or(0, |l| l.words)
@@ -238,20 +232,17 @@ impl<M: Mem> Table<M> {
     }
 
     /// Gives this handle the member's denied keys, once. Without them, rules ban nobody.
-    #[doc(hidden)]
     pub fn set_denied_keys(&self, keys: Arc<DeniedKeys>) {
         self.denied.get_or_init(|| keys);
     }
 
     /// See [`Table::set_denied_keys`].
-    #[doc(hidden)]
     #[inline]
     pub fn denied_keys(&self) -> Option<&Arc<DeniedKeys>> {
         self.denied.get()
     }
 
     /// A rule's plan: its algorithm and limit, as the table applies them.
-    #[doc(hidden)]
     pub fn plan(&self, rule: RuleIdx) -> Option<&gabion_admit::Plan> {
         Some(&self.sub(rule)?.plan)
     }

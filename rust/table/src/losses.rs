@@ -74,9 +74,6 @@ fn with_epoch(word: u64, name: u64, epoch: u64) -> u64 {
 
 impl<M: Mem> Table<M> {
     /// Records that a rule lacks counts of an epoch.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn note_loss(&self, rule: RuleIdx, loss: Loss, epoch: u64, now_ns: u64) {
         if let Some(sub) = self.sub(rule) {
             self.note_loss_in(sub, loss, epoch, now_ns);
@@ -119,9 +116,6 @@ impl<M: Mem> Table<M> {
     }
 
     /// Calls `f` with the rule, the kind and the epoch of each recorded loss.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn each_loss(&self, f: &mut dyn FnMut(RuleIdx, Loss, u64)) {
         let words = (AT_LOSSES..AT_OTHERS).map(|at| self.mem.load(at));
         for word in words.take_while(|word| *word != 0) {
@@ -135,9 +129,6 @@ impl<M: Mem> Table<M> {
     }
 
     /// Why a rule may lack counts that apply at `at_ns`, which is now or in the previous period.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn losses_at(&self, rule: RuleIdx, at_ns: u64) -> Vec<Loss> {
         let Some(Sub { plan, .. }) = self.sub(rule) else {
             return Vec::new();

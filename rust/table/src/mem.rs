@@ -70,7 +70,6 @@ pub trait Mem: Sync {
     }
 
     /// A bit for each of the words `i..i + 8` that equals `value`, by Acquire loads.
-    #[doc(hidden)]
     #[inline(always)]
     fn match8(&self, i: usize, value: u64) -> u32 {
         (0..8).fold(0, |bits, at| {
@@ -81,9 +80,6 @@ pub trait Mem: Sync {
     /// The position of the first of the 16 tags at word `i` that has a fingerprint, which
     /// `fp_twice` holds in both halves. Only the first `words` words are in use, and the others are
     /// 0.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     fn first_tag(&self, i: usize, words: usize, fp_twice: u64) -> Option<usize> {
         first_tag_by_word(self, i, words, fp_twice)
@@ -91,7 +87,6 @@ pub trait Mem: Sync {
 
     /// Whether a bug is injected. Always false in production, so the branch is compiled away. The
     /// model checker injects one at a time, and must then find a counter-example.
-    #[doc(hidden)]
     #[inline(always)]
     fn planted(&self, _fault: Fault) -> bool {
         false
@@ -168,7 +163,6 @@ impl<M: Mem + Send> Mem for std::sync::Arc<M> {
 }
 
 /// A bug that tests can inject. Each must break one of the table's guarantees.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Fault {
     /// A claim goes live without checking whether the key is claimed elsewhere.

@@ -47,9 +47,6 @@ impl<M: Mem> Table<M> {
 
     /// Visits the keys that a rule has rows for, expired ones included, in evenly spread sets of at
     /// most `rows_max` rows together. Returns the number of rows that it looked at.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn each_key(&self, rule: RuleIdx, rows_max: u64, mut visit: impl FnMut(Key)) -> u64 {
         match self.sub(rule) {
             Some(sub) => self.each_row(sub, rows_max, |row| visit(row.key)),

@@ -22,9 +22,6 @@ use crate::word::{Spot, epoch_ahead, tagged_count, tagged_epoch, tagged_is_of};
 impl<M: Mem> Table<M> {
     /// A key's local and remote count in the period before that of `now_ns`. It is 0 unless the
     /// rule has periods, which only fixed windows of at least 2 s do.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn read_previous(&self, rule: RuleIdx, key: Key, now_ns: u64) -> u64 {
         let Some(sub) = self.sub(rule) else {
             return 0;
@@ -69,9 +66,6 @@ impl<M: Mem> Table<M> {
 
     /// As [`Table::forget`], but the key keeps its previous period. This is for a member that has
     /// no driver (gossip thread) to rebuild the row from replicated counts.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn forget_current(&self, rule: RuleIdx, key: Key, now_ns: u64) -> Forget {
         let previous = self.read_previous(rule, key, now_ns);
         let result = self.forget(rule, key);
@@ -93,9 +87,6 @@ impl<M: Mem> Table<M> {
     }
 
     /// When this table, or the first that it has inherited from, began to count; 0 if it has not.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn counting_since_ns(&self) -> u64 {
         self.mem.load(AT_COMPLETE_SINCE)
     }

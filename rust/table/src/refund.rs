@@ -44,7 +44,6 @@ fn bit(sub: &Sub) -> u64 {
     1 << (sub.plan.lineage().unwrap_or(sub.identity.short()) % 64)
 }
 
-#[doc(hidden)]
 impl<M: Mem> Table<M> {
     /// Whether decisions on a rule must allow for [`Table::refunded`]. Takes one load.
     #[inline(always)]

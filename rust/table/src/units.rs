@@ -23,7 +23,6 @@ use crate::mem::Mem;
 use crate::types::FailOpen;
 use crate::word::{Spot, tagged, tagged_count};
 
-#[doc(hidden)]
 impl<M: Mem> Table<M> {
     /// A key's remainder in the current epoch.
     pub fn remainder(&self, rule: RuleIdx, key: Key, now_ns: u64) -> u32 {

@@ -53,13 +53,11 @@ impl<'a> Frame<'a> {
 
     /// The frame's grants section, with the messages of exact and concurrency limits, if it holds a
     /// readable one. spec: wire-93
-    #[doc(hidden)]
     pub fn grants(&self) -> Option<Segment> {
         Segment::decode(self.extension(GRANTS_KIND)?).ok()
     }
 
     /// The keys that the sender has denied, if the frame holds a readable list. spec: wire-95
-    #[doc(hidden)]
     pub fn denials(&self) -> Option<Vec<Denials>> {
         denials::decode(self.extension(DENIALS_KIND)?).ok()
     }

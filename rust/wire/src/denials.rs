@@ -69,7 +69,6 @@ impl FrameWriter<'_> {
     ///
     /// # Errors
     /// As [`FrameWriter::ack`].
-    #[doc(hidden)]
     pub fn denials(&mut self, all: &[Denials]) -> Result<(), WriteError> {
         self.section(DENIALS_KIND, |out| {
             for denials in all {

@@ -24,7 +24,6 @@ mod error;
 mod former;
 mod grants;
 mod header;
-pub mod internal;
 pub mod limits;
 mod lookups;
 mod manual;
@@ -46,21 +45,29 @@ pub use body::{
     NotKept, Origin, Row, Rows, RowsIter, Scope, SumIter,
 };
 pub use decode::{Frame, Sections, decode};
-#[doc(hidden)]
 pub use denials::denials_bytes;
 pub use digest::{origin_weight, partition_of, row_digest};
+pub use envelope::{Envelope, Piece};
 pub use error::{WireError, WriteError};
-#[doc(hidden)]
+pub use former::{FormerKey, read_former, write_former};
 pub use grants::{Message, Segment};
 pub use header::{
     FLAG_INTRODUCTION, FLAG_SIGNED, FLAG_SPARSE, FLAG_WANT_ACK, Header, VERSION,
     VERSION_WITH_STATUS, peek_header,
 };
 pub use limits::MAX_FRAME_BYTES;
+pub use lookups::{LookupDigest, read_lookups, write_lookups};
+pub use manual::{ManualBytes, ManualEntry, read_manual};
+pub use names::{read_names, write_names};
+pub use parcels::{Answer, Parcel, Release, read_parcels, write_parcels};
 pub use register::{EraEntry, FlagEntry};
 pub use replay::{ReplayWindow, SeqWindow};
 pub use section::{Section, SectionKind};
 pub use spread::{Spread, SpreadCounts, SpreadKeys, SpreadRow, WholeDigest, encode_spread};
-pub use status::Status;
+pub use status::{
+    LeaseRole, RELEASE, RELEASE_WITH_ALLOWLIST, RELEASE_WITH_CLIENTS, RELEASE_WITH_DETOURS,
+    RELEASE_WITH_NAMES, RELEASE_WITH_PERIODS, RELEASE_WITH_TENANTS, Status,
+};
+pub use survey::{BusyKey, Question, Surveying};
 pub use tombstone::{KeyReset, Retirement, Tombstone};
 pub use writer::{FrameWriter, RowsWriter};

@@ -95,67 +95,43 @@ impl Status {
 
     /// The sender's software release: 0 for 0.2, 1 for 0.3, 2 for 0.4, 3 for 0.5, and 4 for later
     /// ones. spec: rule-37
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn release(&self) -> u8 {
         self.release
     }
 
     /// Sets [`Self::release`].
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_release(&mut self, release: u8) {
         self.release = release;
     }
 
     /// Whether the sender counts no more hits, and its peers have all that it has counted.
     /// spec: use-15
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn has_stopped(&self) -> bool {
         self.has_stopped
     }
 
     /// Sets [`Self::has_stopped`].
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_stopped(&mut self, has_stopped: bool) {
         self.has_stopped = has_stopped;
     }
 
     /// What the sender does with leases.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn lease_role(&self) -> LeaseRole {
         self.lease_role
     }
 
     /// Sets [`Self::lease_role`].
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_lease_role(&mut self, role: LeaseRole) {
         self.lease_role = role;
     }
 
     /// The revision of the sender's limiters. It is 0 until a reload changes them, and for earlier
     /// releases. spec: link-20
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn revision(&self) -> u8 {
         self.revision
     }
 
     /// Sets [`Self::revision`].
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_revision(&mut self, revision: u8) {
         self.revision = revision;
     }

@@ -25,7 +25,7 @@ pub(super) mod totals;
 
 use std::collections::BTreeMap;
 
-use gabion_driver::internal::{Gap, GossipStatus};
+use gabion_driver::{Gap, GossipStatus};
 use gabion_lists::{LookupStatus, WITHOUT_COPY};
 use gabion_observe::events::{Events, Failure};
 use gabion_observe::history::left_out;
@@ -41,10 +41,9 @@ use serde_json::{Value, json};
 use crate::exact::{ExactReport, Exactness};
 use crate::instance::{Instance, Limit, State, Summary};
 use crate::keys::derived::is_for_listed_networks;
-use crate::peers::Health;
 use crate::peers::concerns::ignored_client_address;
 use crate::peers::counterparts::peers_with_other_rules;
-use crate::peers::{Replies, Report};
+use crate::peers::{Health, Replies, Report};
 use crate::survey::{Survey, peers_with};
 
 /// Clocks that differ by more put counts into the wrong windows.

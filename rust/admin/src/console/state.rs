@@ -7,7 +7,7 @@
 //! Before this runs, the adapter has asked the peers for their busiest keys and their health, and
 //! `Survey` has the answers. `Reader` says how much of each key the caller may see.
 
-use gabion_driver::internal::GossipStatus;
+use gabion_driver::GossipStatus;
 use gabion_observe::history::rule_id;
 use gabion_rule::RuleIdx;
 use serde_json::{Value, json};

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_driver::internal::{Gap, GossipStatus};
+use gabion_driver::{Gap, GossipStatus};
 use gabion_observe::timeline::{MEMBER, Range, Totals, add, id_of, now_s};
 use serde_json::{Value, json};
 

@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use gabion_driver::internal::{NamedCounts, read_leniently};
-use gabion_node::internal::{has_unfair_peer, waiters};
+use gabion_driver::{NamedCounts, read_leniently};
 use gabion_node::ownership::{ExactStatus, Owner};
+use gabion_node::{has_unfair_peer, waiters};
 use gabion_pipeline::exact::Waited;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

@@ -22,7 +22,7 @@ use gabion_rule::denied::Scope;
 use gabion_rule::manual::{Kind, Manual, Topic};
 use gabion_rule::{Key, KeyHasher, Mode};
 use gabion_table::denied::{DeniedKeys, Entry};
-use gabion_wire::internal::BusyKey;
+use gabion_wire::BusyKey;
 
 use super::shared_key::generalised;
 use crate::instance::{Instance, Limit};

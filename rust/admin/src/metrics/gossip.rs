@@ -16,8 +16,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use gabion_driver::DriverStats;
-use gabion_driver::internal::{DiscoveryStatus, GossipStatus, NamedCounts, PeerStatus};
+use gabion_driver::{DiscoveryStatus, DriverStats, GossipStatus, NamedCounts, PeerStatus};
 use gabion_node::NodeStats;
 use gabion_pump::PumpStats;
 use gabion_wire::WireError;

@@ -16,7 +16,7 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use gabion_driver::internal::GossipStatus;
+use gabion_driver::GossipStatus;
 use gabion_observe::overrides::OVERRIDE_DOMAIN;
 use gabion_pipeline::exact::Waited;
 use gabion_pipeline::prices::Settlements;

@@ -23,7 +23,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_driver::internal::{Gap, GossipStatus};
+use gabion_driver::{Gap, GossipStatus};
 use gabion_observe::history::{DAY_S, Kind, PAUSE_S, Row};
 use gabion_observe::key_id::{id, id_in, id_text, unambiguous};
 use gabion_rule::network::Network;

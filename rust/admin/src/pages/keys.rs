@@ -8,17 +8,16 @@
 
 use std::cmp::Reverse;
 
-use gabion_driver::internal::Gap;
+use gabion_driver::Gap;
 use gabion_observe::sampling::HALF_LIFE_S;
 use gabion_rule::denied::RECENT_MS;
 use gabion_rule::manual::Kind;
 
 use crate::exact::ExactReport;
 use crate::instance::{Instance, Limit};
-use crate::keys::clients;
 use crate::keys::known::{Known, Listed};
 use crate::keys::target::reference;
-use crate::keys::{item, select};
+use crate::keys::{clients, item, select};
 use crate::peers::{Replies, networks};
 use crate::reader::Reader;
 use crate::reply::{KeyList, RuleKeys};
@@ -26,8 +25,7 @@ use crate::service::error::ErrorCode;
 use crate::service::query::Query;
 use crate::service::{Admin, Request, Response};
 use crate::status::{self, Streamed};
-use crate::survey::coverage;
-use crate::survey::{Question, Survey};
+use crate::survey::{Question, Survey, coverage};
 
 /// How many of a rule's busiest keys are listed by default.
 pub const KEYS_SHOWN: usize = 20;

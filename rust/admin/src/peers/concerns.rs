@@ -7,8 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use gabion_driver::DriverHandle;
-use gabion_driver::internal::Gap;
+use gabion_driver::{DriverHandle, Gap};
 use gabion_rule::attributes::given::rival_client_addresses;
 use gabion_rule::manual::Kind;
 use gabion_rule::network::Network;

@@ -4,7 +4,7 @@
 //! key, its counters have another name and the ban misses them. The member that takes the command
 //! sends a [`Subject`], and each peer compares it with its own rules. spec: ban-22
 
-use gabion_driver::internal::GossipStatus;
+use gabion_driver::GossipStatus;
 use gabion_observe::sampling::text::{FNV_START, fnv1a};
 use gabion_rule::manual::Kind;
 use gabion_rule::{Mode, OverrideUnit, Rule};

@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use gabion_driver::internal::Gap;
+use gabion_driver::Gap;
 use gabion_observe::history::Ranking;
 use gabion_rule::network::Network;
 use serde::{Deserialize, Serialize};

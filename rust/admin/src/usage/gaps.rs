@@ -16,13 +16,12 @@
 
 use std::ops::Range;
 
-use gabion_driver::internal::{GossipStatus, Lag};
+use gabion_driver::{GossipStatus, Lag};
 use gabion_observe::history::{Coverage, Lapse, Origin, rule_id};
 use gabion_rule::attributes::Attribute;
 use gabion_rule::lists::{Status, list_of};
 use gabion_rule::{RuleIdx, RuleTable, dependencies};
-use gabion_table::Mem;
-use gabion_table::internal::Loss;
+use gabion_table::{Loss, Mem};
 
 use super::period::{Period, SECOND_NS, text_of};
 use crate::instance::{Instance, Limit, State, Summary};

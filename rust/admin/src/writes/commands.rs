@@ -70,9 +70,6 @@ pub trait Store: Sync {
     fn apply(&self, update: Order);
 
     /// The events of its member. Without them, commands are only logged.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     fn events(&self) -> Option<&Events> {
         None
     }

@@ -6,7 +6,7 @@
 //! A *client* is an address or a network. To *lift* a ban or an exemption is to end it early, which
 //! is stored and replicated as a ban or an exemption of length 0. A `Manual` is the stored record.
 
-use gabion_driver::internal::{GossipStatus, Lag};
+use gabion_driver::{GossipStatus, Lag};
 use gabion_node::Reach;
 use gabion_observe::events::{self, Event};
 use gabion_observe::masking::masked_message;
@@ -16,7 +16,7 @@ use gabion_rule::denied::Dated;
 use gabion_rule::manual::{Kind, Manual, REASON_BYTES_MAX, SECONDS_MAX};
 use gabion_rule::{DurationText, Key, KeyHasher, parse_duration_ns};
 use gabion_table::denied::DeniedKeys;
-use gabion_wire::internal::RELEASE_WITH_CLIENTS;
+use gabion_wire::RELEASE_WITH_CLIENTS;
 
 use super::commands::{Controller, reach_name, reach_text};
 use crate::keys::known::reason_of;

@@ -9,7 +9,7 @@
 //! `Decree` is the parsed command, and a *lifting* is one that ends a ban or an exemption. A
 //! *client* with a ban of its own is an address or a network.
 
-use gabion_driver::internal::GossipStatus;
+use gabion_driver::GossipStatus;
 use gabion_node::Reach;
 use gabion_observe::seal::seal;
 use gabion_rule::lists::list_of;

@@ -13,8 +13,7 @@ use gabion_admit::period::Periods;
 use gabion_observe::events::{self, Event};
 use gabion_observe::masking::masked_limiter;
 use gabion_rule::manual::Kind;
-use gabion_table::Forget;
-use gabion_table::internal::Loss;
+use gabion_table::{Forget, Loss};
 
 use super::commands::{CommandError, Controller, reach_name, reach_text};
 use super::decree::Decree;

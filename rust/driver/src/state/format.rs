@@ -18,9 +18,8 @@ use std::io::{self, BufRead, Read, Seek, SeekFrom, Write};
 
 use gabion_node::Count;
 use gabion_rule::{CounterIdentity, Key};
-use gabion_wire::internal::{FormerKey, ManualBytes, ManualEntry};
 use gabion_wire::limits::MAX_FLAG_VERSION;
-use gabion_wire::{EraEntry, FlagEntry, Origin, Tombstone};
+use gabion_wire::{EraEntry, FlagEntry, FormerKey, ManualBytes, ManualEntry, Origin, Tombstone};
 use siphasher::sip::SipHasher13;
 use thiserror::Error;
 

@@ -7,7 +7,7 @@ use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use gabion_node::internal::SavedQuotas;
+use gabion_node::SavedQuotas;
 use gabion_rule::KeyHasher;
 
 use super::format::{Batch, Header, Rejection, verify};

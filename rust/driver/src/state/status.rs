@@ -213,9 +213,6 @@ impl StateStatus {
     }
 
     /// Whether a state file was there, and has been read.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn has_loaded(&self) -> bool {
         self.get(Word::Start) == Start::Loaded as u64
     }
@@ -244,9 +241,6 @@ impl StateStatus {
 
     /// Whether a state file was rejected or could not be read. A file that is dated in the future
     /// does not count here. Its live counts have been merged.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn has_failed_to_load(&self) -> bool {
         let causes = [Word::Corrupt, Word::Foreign, Word::Newer, Word::Read];
         causes.into_iter().any(|cause| self.get(cause) > 0)

@@ -11,7 +11,7 @@ use std::fs::File;
 use std::io::{self, BufReader, Seek as _, SeekFrom};
 use std::time::Duration;
 
-use gabion_node::internal::STOPS;
+use gabion_node::STOPS;
 use gabion_wire::Tombstone;
 
 use super::access::Access;

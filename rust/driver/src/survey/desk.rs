@@ -16,8 +16,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
-use gabion_node::internal::CarriesSurveys;
-use gabion_wire::internal::Surveying;
+use gabion_node::CarriesSurveys;
+use gabion_wire::Surveying;
 
 /// The most inquiries that wait, and the most replies that are kept for a repetition.
 const HELD_MAX: usize = 16;

@@ -7,8 +7,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use gabion_discovery::{Directory, SelfAddress};
-use gabion_node::Input;
-use gabion_node::internal::canonical;
+use gabion_node::{Input, canonical};
 use gabion_pump::Counters;
 use gabion_wire::WireError;
 

@@ -12,8 +12,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
-use gabion_pump::Counters;
-use gabion_pump::internal::Reload;
+use gabion_pump::{Counters, Reload};
 use tokio::runtime::Handle;
 
 use super::Loop;

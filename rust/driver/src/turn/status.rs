@@ -13,8 +13,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
 use gabion_discovery::Health;
-use gabion_pump::Counters;
-use gabion_pump::internal::{Connection, Phase};
+use gabion_pump::{Connection, Counters, Phase};
 use gabion_wire::Origin;
 
 use super::Loop;

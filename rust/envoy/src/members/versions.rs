@@ -35,7 +35,7 @@ use std::sync::Arc;
 use gabion::config::RuleFiles;
 use gabion::proxy;
 use gabion::proxy::Footprint;
-use gabion::rule::limits::MAX_DOCUMENT_BYTES;
+use gabion_rule::limits::MAX_DOCUMENT_BYTES;
 
 use super::Entry;
 use crate::config::Config;
@@ -69,7 +69,7 @@ impl Version {
         let mut files = RuleFiles::new();
         for path in self.config.files.keys() {
             // The parser opens a file that is left out here, and reports why it is unreadable.
-            if let Ok(text) = gabion::files::read(path, MAX_DOCUMENT_BYTES as u64) {
+            if let Ok(text) = gabion_support::files::read(path, MAX_DOCUMENT_BYTES as u64) {
                 files.insert(path.clone(), text);
             }
         }

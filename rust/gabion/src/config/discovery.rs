@@ -63,7 +63,6 @@ impl Discovery {
     }
 
     /// How many peers to expect before discovery has answered: one for each address and name.
-    #[doc(hidden)]
     pub fn members_hint(&self) -> u32 {
         u32::try_from(self.addresses.len() + self.names().count()).unwrap_or(u32::MAX)
     }

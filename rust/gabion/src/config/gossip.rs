@@ -45,7 +45,6 @@ pub struct Gossip {
 impl Gossip {
     /// Converts these settings to the form that starts gossip. Without `with_peers`, the result has
     /// no source of peers. That serves a reload in which the running sources of peers are kept.
-    #[doc(hidden)]
     pub fn into_cluster(self, with_peers: bool) -> Cluster {
         Cluster {
             self_addr: self.discovery.self_addr,

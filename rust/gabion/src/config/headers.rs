@@ -23,10 +23,8 @@ pub enum When {
 }
 
 impl When {
-    #[doc(hidden)]
     pub const WORDS: [&'static str; 3] = ["denied", "always", "off"];
 
-    #[doc(hidden)]
     pub fn of(word: &str) -> Option<When> {
         match word {
             "denied" => Some(When::Denied),

@@ -11,8 +11,6 @@
 mod discovery;
 mod gossip;
 mod headers;
-/// Unstable.
-#[doc(hidden)]
 pub mod member;
 mod rules_file;
 
@@ -36,9 +34,6 @@ use crate::exact::Timeout;
 use crate::settings::parse_address;
 
 /// The text of each `rules_file`, by path.
-///
-/// Unstable.
-#[doc(hidden)]
 pub type RuleFiles = BTreeMap<PathBuf, Vec<u8>>;
 
 /// The default of `storage.table_bytes`.

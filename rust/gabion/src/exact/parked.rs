@@ -19,10 +19,9 @@ use std::time::Duration;
 use dashmap::DashMap;
 use gabion_admit::queue::Queueing;
 use gabion_driver::{ExactLink, monotonic_ns};
-use gabion_node::internal::Waiter;
-use gabion_pump::Command;
-use gabion_pump::internal::Instruction;
-use gabion_wire::internal::Release;
+use gabion_node::Waiter;
+use gabion_pump::{Command, Instruction};
+use gabion_wire::Release;
 use tokio::time::{Timeout, timeout};
 
 use super::{Claim, Lapse, Owners, Permit, Ruling, Waited};
@@ -152,9 +151,6 @@ impl Owners {
     }
 
     /// Whether any request waits, in a queue or for an owner.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn has_parked(&self) -> bool {
         !self.parked.requests.is_empty()
     }
@@ -165,10 +161,7 @@ impl Owners {
     /// first: it keeps its ports open for up to half of `drain_timeout` while calls wait, because
     /// the releases that free their slots arrive there. When it closes the ports, it allows the
     /// waits half of what is left of `drain_timeout`.
-    ///
-    /// Unstable.
     // defines: que-9
-    #[doc(hidden)]
     pub fn close_queues(&self, within: Duration) {
         if let Some(link) = self.link.get() {
             link.instruct(Instruction::CloseQueues(nanoseconds(Some(within))));

@@ -15,7 +15,7 @@ use gabion_pipeline::lifecycle::{Decided, End, Estimate, Host, Lifecycle, Queued
 use gabion_table::in_flight::Slots;
 
 use crate::exact::{Claim, Owners, Permit};
-use crate::pipeline::Batch;
+use gabion_pipeline::Batch;
 
 /// A [`Lifecycle`] whose claims go to the driver. Dropping it returns its grants to their owners.
 /// It does not free its slots, for which a step needs the slot table.
@@ -92,9 +92,6 @@ impl Flight {
     }
 
     /// Whether any of the claims that it waits for has a queue.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn is_queued(&self) -> bool {
         self.life.is_queued()
     }

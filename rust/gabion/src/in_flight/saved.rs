@@ -18,9 +18,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use gabion_driver::internal::{LEASES_INFIX, companions, create_directory, with_suffix};
-use gabion_driver::random_node_id;
-use gabion_wire::internal::Parcel;
+use gabion_driver::{LEASES_INFIX, companions, create_directory, random_node_id, with_suffix};
+use gabion_wire::Parcel;
 
 const MAGIC: &[u8] = b"gabion leases 1\n";
 
@@ -105,7 +104,7 @@ fn read_and_remove(path: &Path) -> io::Result<Vec<Parcel>> {
 #[cfg(test)]
 mod tests {
     use gabion_rule::in_flight::{Report, Transfer};
-    use gabion_wire::internal::Release;
+    use gabion_wire::Release;
 
     use super::*;
 

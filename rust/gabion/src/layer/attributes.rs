@@ -9,7 +9,7 @@ use http::request::Parts;
 use http::uri::{Authority, Uri};
 
 use crate::http_request::{Field, Router, peer_ip};
-use crate::pipeline::Entry;
+use gabion_pipeline::Entry;
 
 /// The fields that the layer supplies, in the order of its attributes.
 pub(super) const FIELDS: [Field; 5] = [

@@ -23,8 +23,8 @@ use super::{Handler, ResponseBody};
 use crate::http_request::outcome;
 use crate::limiter::admission::{OwnedRequest, owned_descriptor};
 use crate::limiter::{Admission, All, AsyncContext, Attributes, Guard, Limiter, OpenRequest};
-use crate::pipeline::Entry;
-use crate::pipeline::lifecycle::Estimate;
+use gabion_pipeline::Entry;
+use gabion_pipeline::lifecycle::Estimate;
 
 /// The settings of a layer that do not depend on its types.
 #[derive(Clone)]

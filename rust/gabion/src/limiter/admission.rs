@@ -110,16 +110,12 @@ impl<'l> Admission<'l> {
 
     /// What became of a request that found no room under a rule with a queue, and after how
     /// long.
-    ///
-    /// Unstable.
     #[doc(hidden)]
     pub fn queued(&self) -> Option<(QueueOutcome, Duration)> {
         Some((self.queued?.outcome, self.queue_time()?))
     }
 
     /// The rule that has delayed the request, or whose [`Decision::delay`] has yet to pass.
-    ///
-    /// Unstable.
     #[doc(hidden)]
     #[inline]
     pub fn delaying_rule(&self) -> Option<&str> {
@@ -128,8 +124,6 @@ impl<'l> Admission<'l> {
 
     /// Whether the request is allowed at once, holds nothing, and has nothing to log, such as a
     /// denial by a dry run.
-    ///
-    /// Unstable.
     #[doc(hidden)]
     #[inline]
     pub fn is_plain(&self) -> bool {
@@ -138,8 +132,6 @@ impl<'l> Admission<'l> {
     }
 
     /// Whether a rule computes its cost from attributes, for which [`Guard::end`] will then ask.
-    ///
-    /// Unstable.
     #[doc(hidden)]
     #[inline]
     pub fn has_costs(&self) -> bool {

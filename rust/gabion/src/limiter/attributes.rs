@@ -14,7 +14,7 @@ use gabion_observe::unmatched::{Sender, Unmatched};
 use gabion_pipeline::caller::Caller;
 use gabion_rule::{KeyEntries, RuleIdx};
 
-use crate::pipeline::Entry;
+use gabion_pipeline::Entry;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Attributes<'r> {

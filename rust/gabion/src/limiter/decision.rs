@@ -16,7 +16,7 @@ use gabion_admit::headers::{Families, Shown, full_headers};
 use gabion_rule::{Counted, Denial, Mode, RuleIdx};
 
 use super::policy::{Labels, Policy};
-use crate::pipeline::{Finding, Summary};
+use gabion_pipeline::{Finding, Summary};
 
 /// The result of a check. Its figures describe the enforced rule that denied the request, or else
 /// the one nearest its limit. They are `None` if no enforced rule applied.
@@ -269,8 +269,6 @@ impl<'l> Decision<'l> {
     }
 
     /// What its headers show, as a value that borrows nothing.
-    ///
-    /// Unstable.
     #[doc(hidden)]
     #[inline]
     pub fn figures(&self) -> Option<Figures> {

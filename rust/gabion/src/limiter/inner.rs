@@ -33,9 +33,9 @@ use super::request::{Listed, Reporter, Request};
 use super::run::{AsyncContext, OpenRequest};
 use super::settings::{Loaded, Loader, Settings, Source};
 use super::workers::{Turn, Workers};
-use crate::pipeline::Entry;
 use crate::runtime::{Adapter, Applied, Error, Options, Runtime, Throttle, blocking};
-use crate::stats::Cause;
+use gabion_pipeline::Entry;
+use gabion_pipeline::stats::Cause;
 
 /// The most rules, and the most peers, that get metric series of their own.
 const SERIES_MAX: usize = 512;

@@ -22,7 +22,7 @@ use gabion_rule::{Denial, Rule, RuleIdx, RuleTable};
 use super::domain::Domain;
 use crate::http_request::{Field, Needs};
 use crate::runtime::{self, Gate, Resources, Ruleset};
-use crate::stats::{RuleCounts, RuleStats};
+use gabion_pipeline::stats::{RuleCounts, RuleStats};
 
 /// How many workers a limiter has. It is a power of two, so a thread finds its worker with a mask.
 pub(super) const WORKERS: usize = 64;

@@ -26,8 +26,6 @@ use gabion_observe::unmatched::Sender;
 use gabion_support::sync::lock;
 use gabion_support::watch::Watch;
 
-/// Unstable.
-#[doc(hidden)]
 pub use super::decision::Figures;
 use super::domain::Domain;
 use super::inner::{Inner, ReloadRequest};
@@ -36,12 +34,10 @@ use super::settings::{Loader, Settings};
 use super::{Admission, Limiter};
 use crate::Families;
 use crate::runtime::{Error, Options, Policy as _, Warnings};
-use crate::stats::{Cause, RuleCounts};
 pub use config::Config;
 use config::Started;
-/// Unstable.
-#[doc(hidden)]
 pub use footprint::Footprint;
+use gabion_pipeline::stats::{Cause, RuleCounts};
 
 /// Reads a member's configuration, again for each reload.
 pub type Source = Arc<dyn Fn() -> Result<Config, String> + Send + Sync>;
@@ -206,9 +202,6 @@ impl Member {
     /// Calls `add` with the name and value of each rate-limit header of a decision. `figures` has
     /// the numbers that the headers show, and `families` selects the kinds, such as
     /// `X-RateLimit-*`.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn headers_of(
         &self,
@@ -220,17 +213,11 @@ impl Member {
     }
 
     /// Whether any domain has a rule.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn has_rules(&self) -> bool {
         !self.0.runtime.engine().policy().domains.is_empty()
     }
 
     /// The request's domain, if its rules read an attribute.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn domain_reading(&self, request: Request<'_>, attribute: &str) -> Option<String> {
         let policy = self.0.runtime.engine().policy();
         let domain = request.domain_in(&policy.domains)?;
@@ -259,9 +246,6 @@ impl Member {
     }
 
     /// Lets the console's chart read the counters. Call it about once a second.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn tick(&self) {
         self.0.runtime.events().history().timeline.tick();
     }
@@ -280,9 +264,6 @@ impl Member {
     ///
     /// # Errors
     /// The system provides no thread.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn follow(&self, watch: Watch) -> std::io::Result<()> {
         self.0.follow(watch)
     }
@@ -291,9 +272,6 @@ impl Member {
     /// reload is refused, `source` is read again when its files change.
     ///
     /// It does nothing unless `follow` has started that thread.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn switch_to(&self, source: Source) {
         let Some(thread) = self.0.follower.get() else {
             return;
@@ -310,9 +288,6 @@ impl Member {
     }
 
     /// Whether it has its peers' counts, or has waited long enough for them.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn is_warm(&self) -> bool {
         let driver = self.0.runtime.gossip();
         driver.is_none_or(|driver| driver.is_warm())

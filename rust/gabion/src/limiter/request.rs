@@ -35,12 +35,12 @@ use super::attributes::{All, Attributes, Frame};
 use super::clock::CpuCounter;
 use super::decision::Decision;
 use super::policy::{Labels, Policy};
-use crate::pipeline::bans::Ban;
-use crate::pipeline::{
+use crate::runtime::{Counters, OwnWords, Ruleset, Take, Throttle, VerdictLine};
+use gabion_pipeline::bans::Ban;
+use gabion_pipeline::stats::Said;
+use gabion_pipeline::{
     Batch, Check, Descriptor, Entry, Finding, Matched, Rules as _, Selector, Store, Summary,
 };
-use crate::runtime::{Counters, OwnWords, Ruleset, Take, Throttle, VerdictLine};
-use crate::stats::Said;
 
 /// The most lines per second that a rule with `log` writes.
 const DENIALS_PER_SECOND: u16 = 10;

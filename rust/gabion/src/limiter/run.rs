@@ -32,10 +32,10 @@ use super::policy::Policy;
 use super::request::{Reporter, Request, SelectOne};
 use super::workers::{OwnStats, Turn};
 use crate::in_flight::Flight;
-use crate::pipeline::{Batch, Check, Finding, Matched, Selector, Store, Summary};
 use crate::runtime::{Engine, Ruleset, note_absent};
-use crate::stats::Counter;
 use delayed::Delayed;
+use gabion_pipeline::stats::Counter;
+use gabion_pipeline::{Batch, Check, Finding, Matched, Selector, Store, Summary};
 
 /// What a request keeps after its decision, or while it waits for one.
 #[derive(Default)]

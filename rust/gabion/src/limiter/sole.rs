@@ -22,10 +22,10 @@ use super::inner::Inner;
 use super::request::Request;
 use super::run::count;
 use super::workers::Turn;
-use crate::pipeline::clients::Client;
-use crate::pipeline::run::{Charged, Progress, Sole};
-use crate::pipeline::{Check, Entry, Rules as _, Store};
 use crate::runtime::{Counters, Ruleset};
+use gabion_pipeline::clients::Client;
+use gabion_pipeline::run::{Charged, Progress, Sole};
+use gabion_pipeline::{Check, Entry, Rules as _, Store};
 
 /// A small stand-in for a [`Request`]. It gives the pipeline only the counters and the client's
 /// address, which is all that admission under a sole rule needs.

@@ -20,9 +20,9 @@ use try_lock::{Locked, TryLock};
 
 use super::clock::Stopwatch;
 use super::policy::{Policy, WORKERS};
-use crate::pipeline::{Batch, Finding};
 use crate::runtime::{Engine, Entered};
-use crate::stats::{Counter, RuleStats, Tally};
+use gabion_pipeline::stats::{Counter, RuleStats, Tally};
+use gabion_pipeline::{Batch, Finding};
 
 thread_local! {
     /// The thread's number, which is 0 until its first check. The constant initializer makes

@@ -16,8 +16,7 @@ use gabion_admin::api::{Admin, Descriptor, Response};
 use gabion_admin::instance::{Instance, RuleState, State, Summary};
 use gabion_admin::metrics::Scrape;
 use gabion_admin::slots::Usage;
-use gabion_driver::DriverSnapshot;
-use gabion_driver::internal::Responder;
+use gabion_driver::{DriverSnapshot, Responder};
 use gabion_observe::events::Events;
 use gabion_observe::sampling::Samples;
 use gabion_observe::timeline::Readings;
@@ -26,7 +25,7 @@ use gabion_table::RawMem;
 use serde_json::{Value, json};
 
 use super::{Engine, Policy, Ruleset, Runtime};
-use crate::pipeline::Rules as _;
+use gabion_pipeline::Rules as _;
 
 /// What an adapter adds to the admin API of its runtime.
 pub trait Adapter: Sized + Send + Sync + 'static {
@@ -35,8 +34,7 @@ pub trait Adapter: Sized + Send + Sync + 'static {
     /// The heading of the index page.
     const NAME: &'static str;
 
-    /// Unstable. See [`Admin::program`].
-    #[doc(hidden)]
+    /// See [`Admin::program`].
     fn program(&self) -> &'static str {
         Self::NAME
     }
@@ -77,9 +75,6 @@ pub trait Adapter: Sized + Send + Sync + 'static {
 impl<P: Policy> Runtime<P> {
     /// Has this member answer the *inquiries* of peers: the questions that a peer's admin API puts
     /// to all members, for example about their health. The answers come from a view of `adapter`.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn respond_for(&self, adapter: &Arc<impl Adapter>) {
         // The adapter owns the runtime, so a strong reference would keep both alive for ever.
         let adapter = Arc::downgrade(adapter);

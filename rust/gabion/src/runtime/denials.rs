@@ -18,8 +18,8 @@ use gabion_rule::limits::{MAX_LOG_FIELDS, MAX_LOG_MESSAGE_BYTES, MAX_LOG_NAME_BY
 use gabion_rule::{Key, LogLine};
 use gabion_support::throttle::DENIALS_TARGET;
 
-use crate::pipeline::Entry;
-use crate::stats::Said;
+use gabion_pipeline::Entry;
+use gabion_pipeline::stats::Said;
 
 /// The `tracing` target of the log of all decisions, whose level is `debug`.
 pub const DECISIONS_TARGET: &str = "gabion::decisions";
@@ -130,9 +130,6 @@ impl VerdictLine {
 
     /// Appends the counter's id to a masked key, so that an operator can still pass the logged text
     /// to commands such as a reset.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_id(mut self, key: Key) -> Self {
         if self.is_masked {

@@ -19,7 +19,7 @@ use gabion_support::sync::lock;
 
 use super::warnings::Warnings;
 use crate::exact::Owners;
-use crate::stats::Cause;
+use gabion_pipeline::stats::Cause;
 
 /// The longest wait of a reload for the last decision under the old policy. A new decision waits
 /// for up to twice as long, since the reload has yet to run its `handover` after that.

@@ -15,7 +15,7 @@ use super::engine::Engine;
 use super::policy::Policy;
 use crate::in_flight::Held;
 use crate::in_flight::flight::Flight;
-use crate::pipeline::{Finding, Store as _};
+use gabion_pipeline::{Finding, Store as _};
 
 impl<P: Policy> Engine<P> {
     /// Ends a request: charges each reservation `cost`, or else its estimate, and frees the slots.

@@ -13,13 +13,13 @@ use std::time::Duration;
 use gabion_driver::monotonic_ns;
 use gabion_pipeline::leases::{self, Custody, Lease};
 use gabion_rule::in_flight::Report;
-use gabion_wire::internal::Release;
+use gabion_wire::Release;
 
 use super::engine::Engine;
 use super::policy::Policy;
 use crate::in_flight::Held;
 use crate::in_flight::leases::{End, LeaseId};
-use crate::stats::Cause;
+use gabion_pipeline::stats::Cause;
 
 impl<P: Policy> Engine<P> {
     /// Keeps what a request holds for at most `life_ns`. Its cost is accepted after that too. If
@@ -64,9 +64,6 @@ impl<P: Policy> Engine<P> {
     /// Ends a lease at whichever member has it, and returns whether any member had it. Returns
     /// `None` if that is not known within `patience` or the exact timeout. The release is then
     /// still delivered. spec: slt-11
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub async fn release_lease(
         &self,
         id: Option<LeaseId>,

@@ -19,16 +19,16 @@ use std::sync::{Arc, Weak};
 
 use gabion_driver::monotonic_ns;
 use gabion_pipeline::leases::{Lease, charge_unmoved};
-use gabion_pump::internal::Fate;
+use gabion_pump::Fate;
 use gabion_rule::in_flight::{Report, Transfer};
-use gabion_wire::internal::{Parcel, Release};
+use gabion_wire::{Parcel, Release};
 
 use super::engine::Engine;
 use super::policy::Policy;
 use crate::in_flight::flight::Flight;
 use crate::in_flight::leases::Leased;
 use crate::in_flight::saved;
-use crate::pipeline::Store as _;
+use gabion_pipeline::Store as _;
 
 /// The least time between two searches for files of saved leases. A release for an unknown lease
 /// causes such a search, because the process that this process replaces may save its leases late.
@@ -115,7 +115,7 @@ impl<P: Policy> Lessor<P> {
 }
 
 /// The trait through which the driver delivers releases and moves leases.
-impl<P: Policy> gabion_pump::internal::Lessor for Lessor<P> {
+impl<P: Policy> gabion_pump::Lessor for Lessor<P> {
     /// Ends a lease, and returns whether this member had it, perhaps in a file that it had not
     /// read.
     fn release(&mut self, lease: u64, report: &Report) -> bool {

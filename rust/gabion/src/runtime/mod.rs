@@ -35,8 +35,7 @@ use gabion_admin::api::commands::Controller;
 use gabion_admin::control::Registry;
 use gabion_admin::instance::{FlagState, ReloadRecord, State};
 use gabion_admin::survey;
-use gabion_driver::internal::{Reporter, Responder};
-use gabion_driver::{DriverHandle, Persistence, Replacer};
+use gabion_driver::{DriverHandle, Persistence, Replacer, Reporter, Responder};
 use gabion_lists as lookups;
 use gabion_lists::Followers;
 use gabion_node::Tunables;
@@ -51,25 +50,16 @@ use gabion_wire::KeyRing;
 use crate::specs::{Retained, TableSpecs};
 pub use admin::{Adapter, View};
 pub(crate) use admin::{blocking, rule_state};
-/// Unstable.
-#[doc(hidden)]
-pub use changes::losses as reload_losses;
-pub use changes::{Change, What, changes};
-pub use denials::{CUSTOM_FIELDS, DECISIONS_TARGET};
-pub use denials::{OwnWords, Take, VerdictLine};
+pub use changes::{Change, What, changes, losses as reload_losses};
+pub use denials::{CUSTOM_FIELDS, DECISIONS_TARGET, OwnWords, Take, VerdictLine};
 pub(crate) use engine::Entered;
 pub use engine::{Engine, SWITCH_PATIENCE};
 pub use policy::{Counters, Policy, Resources, Ruleset};
 pub use reload::{Applied, Counts, GOSSIP_PAUSE};
-/// Unstable.
-#[doc(hidden)]
 #[cfg(feature = "tower")]
 pub use serve::{generated_token, serve_checked};
 pub use start::{Error, Options, Setup};
-pub use warnings::Warnings;
-/// Unstable.
-#[doc(hidden)]
-pub use warnings::note_absent;
+pub use warnings::{Warnings, note_absent};
 
 /// A running member: its policy, counters, clock and gossip.
 pub struct Runtime<P> {
@@ -160,9 +150,6 @@ impl<P: Policy> Runtime<P> {
     }
 
     /// Has this member answer from these samples when a peer asks for its busiest keys.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn answer_from(&self, samples: &Samples) {
         let reporter = survey::reporter(samples, &self.hasher, BTreeSet::new());
         self.reporter.store(reporter.clone());
@@ -188,9 +175,6 @@ impl<P: Policy> Runtime<P> {
 
     /// The member's events, such as reloads and reached thresholds, which can be posted to a
     /// webhook.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn events(&self) -> &Events {
         &self.registry.events
     }

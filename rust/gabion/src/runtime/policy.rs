@@ -32,10 +32,10 @@ use gabion_table::in_flight::Slots;
 use gabion_table::{RawMem, Table};
 
 use crate::in_flight::SlotMemory;
-use crate::pipeline::bans::BanState;
-use crate::pipeline::clients::Client;
-use crate::pipeline::{Check, Entry, Finding, Rules, Store};
-use crate::stats::{RuleCounts, RuleStats};
+use gabion_pipeline::bans::BanState;
+use gabion_pipeline::clients::Client;
+use gabion_pipeline::stats::{RuleCounts, RuleStats};
+use gabion_pipeline::{Check, Entry, Finding, Rules, Store};
 
 /// A counter table in the memory of this process.
 pub type Counters = Table<RawMem>;
@@ -154,17 +154,11 @@ impl Ruleset {
     }
 
     /// The member's history of recent denials, waits and clients.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn history(&self) -> &History {
         self.events.history()
     }
 
     /// Reports the thresholds that a finding of a rule with `notify` shows. See [`Decided`].
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[cold]
     pub fn notify(
         &self,

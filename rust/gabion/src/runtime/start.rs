@@ -17,8 +17,9 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use gabion_admin::control::Registry;
-use gabion_driver::internal::Hosting;
-use gabion_driver::{ClusterClock, DriverError, KeySecret, Persistence, StateFile, StateStatus};
+use gabion_driver::{
+    ClusterClock, DriverError, Hosting, KeySecret, Persistence, StateFile, StateStatus,
+};
 use gabion_lists as lookups;
 use gabion_lists::{Followers, Occasion};
 use gabion_observe::billing::Sweeper;
@@ -86,9 +87,6 @@ pub struct Options {
     /// Gives the advice that ends a warning about uncounted requests. See [`Warnings::new`].
     pub remedy: Option<Remedy>,
     /// Keeps the keys of customers out of gossip.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub hides_values: bool,
     /// How long a start or a reload waits for lookups, if not [`lookups::PATIENCE`].
     pub(crate) lookup_patience: Option<Duration>,

@@ -22,8 +22,8 @@ use gabion_support::throttle::Throttle;
 use gabion_table::TableStats;
 
 use super::policy::{Counters, Policy};
-use crate::pipeline::Matched;
-use crate::stats::{Cause, Tally};
+use gabion_pipeline::Matched;
+use gabion_pipeline::stats::{Cause, Tally};
 
 /// An adapter's advice for a cause: which of its settings to change.
 pub(super) type Remedy = fn(Cause) -> Option<&'static str>;
@@ -148,9 +148,6 @@ impl Warnings {
     }
 
     /// As [`Warnings::report_match`], and logs this request if its names fit no rule.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline]
     pub fn report_request(&self, request: Unmatched<'_>, matched: Matched, policy: &impl Policy) {
         let is_unmatched = self.report_match(matched);

@@ -109,7 +109,7 @@ fn a_member_that_joins_gets_the_counts() {
     let member = |peer: Option<std::net::SocketAddr>| {
         let mut cluster = Cluster::new(([127, 0, 0, 1], 0).into());
         cluster.keys = Some(
-            gabion::wire::KeyRing::parse(&format!("1:{}", "0123456789abcdef".repeat(4))).unwrap(),
+            gabion_wire::KeyRing::parse(&format!("1:{}", "0123456789abcdef".repeat(4))).unwrap(),
         );
         cluster.peers.listed.extend(peer.map(Into::into));
         builder(&["name: a, burst: 5, descriptors: [{key: key}]"])

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use gabion::proxy::{Attempt, Config, Member, Request};
-use gabion::rule::policy::{MapReader, Problems, yaml};
+use gabion_rule::policy::{MapReader, Problems, yaml};
 
 fn member(text: &str) -> Member {
     let root = yaml::parse_bytes("test", text.as_bytes()).unwrap();

@@ -358,19 +358,19 @@ fn a_console_below_a_prefix_lists_the_keys_of_a_peer() {
 /// `Samples::record_denial` was released with `&Ruleset`, to which `&Arc<Ruleset>` coerces.
 #[test]
 fn a_denial_is_recorded_through_a_ruleset_or_a_pointer_to_one() {
-    use gabion::pipeline::{Batch, Descriptor};
-    use gabion::rule::RuleTable;
     use gabion::runtime::{Counters, Resources, Ruleset};
-    use gabion::table::denied::DeniedKeys;
+    use gabion_pipeline::{Batch, Descriptor};
+    use gabion_rule::RuleTable;
+    use gabion_table::denied::DeniedKeys;
 
     const NOW_MS: u64 = 1_800_000_000_000;
     let now_ns = NOW_MS * 1_000_000;
-    let parsed = gabion::rule::policy::parse_limits("test", &policy(&["name: a, burst: 1"]));
+    let parsed = gabion_rule::policy::parse_limits("test", &policy(&["name: a, burst: 1"]));
     let rules = RuleTable::build(parsed.unwrap().rules).unwrap();
     let specs = gabion::specs::TableSpecs::of(&rules);
     let denied_keys = Arc::new(DeniedKeys::private().unwrap());
     let resources = Resources {
-        hasher: gabion::rule::KeyHasher::new([7; 16]),
+        hasher: gabion_rule::KeyHasher::new([7; 16]),
         counters: Some(Counters::private(1 << 20, &specs.table).unwrap().into()),
         registry: Arc::default(),
         slot_memory: Arc::default(),
@@ -396,7 +396,7 @@ fn a_denial_is_recorded_through_a_ruleset_or_a_pointer_to_one() {
     let denials = || Vec::from_iter(denied_keys.entries(NOW_MS).map(|key| key.denials(NOW_MS)));
     assert!(denials().is_empty());
 
-    let samples = gabion::sampling::Samples::private(1, true, true);
+    let samples = gabion_observe::sampling::Samples::private(1, true, true);
     samples.record_denial(ruleset, denial, &entries, now_ns);
     assert_eq!(denials(), [1]);
     samples.record_denial(&shared, denial, &entries, now_ns);

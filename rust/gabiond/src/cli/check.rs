@@ -6,11 +6,11 @@
 
 use std::path::{Path, PathBuf};
 
-use gabion::rule::policy::{Policy, policy_to_yaml};
-use gabion::rule::{Mode, RuleIdx, RuleTable};
 use gabion_lists::{Loaded, Sources, load_once};
 use gabion_observe::events::receiver_problem;
 use gabion_observe::masking::{Disclosure, masked_rule, masked_value};
+use gabion_rule::policy::{Policy, policy_to_yaml};
+use gabion_rule::{Mode, RuleIdx, RuleTable};
 
 use super::mistakes::with_file_advice;
 use super::{ReferenceArgs, load, reference_process};
@@ -18,8 +18,8 @@ use crate::config::{
     Bind, Config, ForwardAuth, FullConfig, Purpose, WARNING, located_name, startup_settings,
 };
 use crate::reference::Alias;
-use crate::reload::changes;
 use crate::specs::Prepared;
+use gabion::runtime::changes;
 
 /// Check a configuration.
 #[derive(Debug, clap::Args)]

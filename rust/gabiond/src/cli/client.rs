@@ -13,10 +13,11 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use gabion_admin::adapter::reply::Failure;
-use gabion_admin::adapter::{
-    ErrorCode, QUERY_HEADER, QUERY_IN_HEADER, Route, TOKEN_HEADER, basic_authorization,
+use gabion_admin::api::routes::Route;
+use gabion_admin::api::{
+    ErrorCode, QUERY_HEADER, QUERY_IN_HEADER, TOKEN_HEADER, basic_authorization,
 };
+use gabion_admin::reply::Failure;
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::Bytes;
 use hyper::header::HeaderValue;

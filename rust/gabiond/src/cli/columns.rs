@@ -3,7 +3,7 @@
 //! Cells can hold a client's text, such as a key, so unprintable characters become `?` and cannot
 //! control the terminal.
 
-use gabion::sampling::text::is_unprintable;
+use gabion_observe::sampling::text::is_unprintable;
 use jiff::Timestamp;
 
 /// Renders a header and rows, with each column as wide as its widest cell. Cells are never

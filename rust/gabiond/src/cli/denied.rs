@@ -8,8 +8,8 @@ mod day;
 use std::cmp::Reverse;
 use std::fmt::Write as _;
 
-use gabion_admin::adapter::Route;
-use gabion_admin::adapter::reply::{KeyList, ListedKey, RuleKeys};
+use gabion_admin::api::routes::Route;
+use gabion_admin::reply::{KeyList, ListedKey, RuleKeys};
 
 use super::Member;
 use super::client::Query;

@@ -13,12 +13,12 @@ mod unmatched;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use gabion::rule::Rule;
-use gabion_admin::adapter::Route;
-use gabion_admin::adapter::reply::{
+use gabion_admin::api::routes::Route;
+use gabion_admin::reply::{
     AppliedRule, Bound, Exactness, Explained, ExplainedRule, HeldClient, Owner, field,
 };
 use gabion_lists::{Sources, load_once};
+use gabion_rule::Rule;
 use serde::Deserialize as _;
 use serde_json::Value;
 

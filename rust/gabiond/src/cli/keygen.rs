@@ -11,8 +11,8 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use gabion::driver::StateFile;
-use gabion::files;
+use gabion_driver::StateFile;
+use gabion_support::files;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::api::{Api, ListParams, PostParams};
 

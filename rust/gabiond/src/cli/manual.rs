@@ -10,9 +10,10 @@
 
 use std::fmt::Write as _;
 
-use gabion::rule::network::Network;
-use gabion_admin::adapter::reply::{KeyList, ListedClient, ListedKey, ManualChange};
-use gabion_admin::adapter::{CONFIRM_HINT, Route};
+use gabion_admin::api::CONFIRM_HINT;
+use gabion_admin::api::routes::Route;
+use gabion_admin::reply::{KeyList, ListedClient, ListedKey, ManualChange};
+use gabion_rule::network::Network;
 
 use super::Member;
 use super::client::Query;

@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use gabion::rule::policy::yaml::nearest;
+use gabion_rule::policy::yaml::nearest;
 use tracing::level_filters::LevelFilter;
 
 use super::{command, examples};

@@ -7,8 +7,8 @@
 
 use std::path::PathBuf;
 
-use gabion::rule::policy::policy_to_yaml;
-use gabion::rule::reference::Options;
+use gabion_rule::policy::policy_to_yaml;
+use gabion_rule::reference::Options;
 
 use crate::config::{Reading, read_directory};
 

@@ -6,8 +6,8 @@
 
 use std::fmt::Write as _;
 
-use gabion_admin::adapter::Route;
-use gabion_admin::adapter::reply::{KeyReset, LimiterReset};
+use gabion_admin::api::routes::Route;
+use gabion_admin::reply::{KeyReset, LimiterReset};
 
 use super::client::Query;
 use super::{Member, confirm};

@@ -1,6 +1,6 @@
 //! Lists rules for a message about a wrong domain, rule or key, so that the user can pick one.
 
-use gabion::sampling::text::is_unprintable;
+use gabion_observe::sampling::text::is_unprintable;
 
 /// The most domains, and the most rules, that a message lists.
 const LISTED_MAX: usize = 20;

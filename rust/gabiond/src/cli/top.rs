@@ -16,9 +16,9 @@ use std::fmt::Write as _;
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
-use gabion::table::limits::OPEN_LIMIT;
-use gabion_admin::adapter::Route;
-use gabion_admin::adapter::reply::{KeyList, NetworkList, Peer, RuleStatus, Status, field};
+use gabion_admin::api::routes::Route;
+use gabion_admin::reply::{KeyList, NetworkList, Peer, RuleStatus, Status, field};
+use gabion_table::limits::OPEN_LIMIT;
 use serde::Deserialize as _;
 use serde_json::Value;
 

@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use gabion_admin::adapter::Route;
-use gabion_admin::adapter::reply::{GapReason, KeyUsage, UsageGap, UsagePage};
+use gabion_admin::api::routes::Route;
+use gabion_admin::reply::{GapReason, KeyUsage, UsageGap, UsagePage};
 use gabion_admin::usage_csv;
 use serde_json::{Value, json};
 

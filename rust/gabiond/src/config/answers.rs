@@ -6,9 +6,9 @@
 //! values of those headers. Errors are reported to the `MapReader`, and reading continues with
 //! defaults.
 
-use gabion::admit::headers::Families;
 use gabion::config::{FAMILIES, When, response_headers, unknown};
-use gabion::rule::policy::MapReader;
+use gabion_admit::headers::Families;
+use gabion_rule::policy::MapReader;
 
 /// What responses carry in addition to the verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

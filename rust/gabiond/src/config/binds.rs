@@ -8,8 +8,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use gabion::rule::policy::MapReader;
-use gabion::rule::policy::yaml::{Node, Value};
+use gabion_rule::policy::MapReader;
+use gabion_rule::policy::yaml::{Node, Value};
 
 use super::{Bind, WARNING, listen};
 

@@ -5,10 +5,10 @@
 
 use std::path::Path;
 
-use gabion::driver::StateFile;
-use gabion::rule::Place;
-use gabion::rule::policy::PolicyError;
-use gabion::rule::policy::yaml::{Entry, Node, Pos, Value, nearest};
+use gabion_driver::StateFile;
+use gabion_rule::Place;
+use gabion_rule::policy::PolicyError;
+use gabion_rule::policy::yaml::{Entry, Node, Pos, Value, nearest};
 
 use super::Purpose;
 use super::schema::{LISTS, settings, variable};

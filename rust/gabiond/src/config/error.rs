@@ -5,7 +5,7 @@
 
 use std::io;
 
-use gabion::rule::policy::PolicyError;
+use gabion_rule::policy::PolicyError;
 use thiserror::Error;
 
 /// Why a configuration was rejected.

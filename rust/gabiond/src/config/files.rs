@@ -1,11 +1,11 @@
 //! Reads the files that a configuration refers to, with a size limit.
 //!
-//! The reading itself is in `gabion::files`, and this module turns its errors into `ConfigError`.
-//! The limit keeps a wrong path, such as that of a log, from filling memory.
+//! The reading itself is in `gabion_support::files`, and this module turns its errors into
+//! `ConfigError`. The limit keeps a wrong path, such as that of a log, from filling memory.
 
 use std::path::Path;
 
-use gabion::files::FileError;
+use gabion_support::files::FileError;
 
 use super::error::ConfigError;
 use crate::limits::CONFIG_BYTES;
@@ -17,7 +17,7 @@ pub(super) fn read_config(path: &Path) -> Result<Vec<u8>, ConfigError> {
 
 /// The content of a text file of at most `most` bytes, without its byte-order mark.
 pub(crate) fn read_bounded(path: &Path, most: u64) -> Result<Vec<u8>, ConfigError> {
-    gabion::files::read(path, most).map_err(|error| {
+    gabion_support::files::read(path, most).map_err(|error| {
         let path = path.display().to_string();
         match error {
             FileError::Unreadable(error) => ConfigError::Unreadable { path, error },

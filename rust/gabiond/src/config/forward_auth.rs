@@ -15,11 +15,11 @@ use axum::http::{HeaderName, StatusCode};
 use bytes::Bytes;
 use gabion::config::unknown;
 use gabion::http_request::{Field, Needs, descriptors};
-use gabion::rule::attributes::{Attributes, Networks};
-use gabion::rule::policy::yaml::Node;
-use gabion::rule::policy::{MapReader, Problems};
-use gabion::rule::queue::Queue;
-use gabion::rule::{Mode, Rule, RuleTable};
+use gabion_rule::attributes::{Attributes, Networks};
+use gabion_rule::policy::yaml::Node;
+use gabion_rule::policy::{MapReader, Problems};
+use gabion_rule::queue::Queue;
+use gabion_rule::{Mode, Rule, RuleTable};
 
 use super::{Bind, Tls, WARNING, listen, located_name};
 

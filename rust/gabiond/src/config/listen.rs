@@ -12,10 +12,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use gabion::config::ADDRESS_ADVICE;
-use gabion::rule::on_off::is_off;
-use gabion::rule::policy::MapReader;
-use gabion::rule::policy::yaml::Node;
 use gabion::settings::parse_address;
+use gabion_rule::on_off::is_off;
+use gabion_rule::policy::MapReader;
+use gabion_rule::policy::yaml::Node;
 use serde::{Serialize, Serializer};
 
 use crate::limits;

@@ -13,11 +13,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use gabion::rule::attributes::Attributes;
-use gabion::rule::policy::FlagSpec;
-use gabion::rule::policy::yaml;
-use gabion::rule::policy::{MapReader, Problems};
-use gabion::rule::{Rule, RuleTable};
+use gabion_rule::attributes::Attributes;
+use gabion_rule::policy::{FlagSpec, MapReader, Problems, yaml};
+use gabion_rule::{Rule, RuleTable};
 
 use crate::limits;
 
@@ -46,8 +44,8 @@ pub(crate) use error::lines;
 pub(crate) use files::read_bounded;
 pub(crate) use forward_auth::ForwardAuth;
 pub use gabion::config::{Discovery, Gossip, Kubernetes, When};
-pub use gabion::files::AdminToken;
-pub(crate) use gabion::files::without_bom;
+pub use gabion_support::files::AdminToken;
+pub(crate) use gabion_support::files::without_bom;
 pub use listen::{Bind, Server};
 pub use reference::{Directory, Reading, read_directory};
 pub(crate) use startup::startup_settings;

@@ -6,8 +6,8 @@
 //! they look like credentials, or hashed. `traces` names an OpenTelemetry collector. An invalid
 //! value is reported to the `MapReader`, and reading continues, so that all errors appear at once.
 
-use gabion::rule::policy::MapReader;
 use gabion_observe::masking::Disclosure;
+use gabion_rule::policy::MapReader;
 
 use super::{Log, LogFormat, Observe, Traces};
 use crate::limits;

@@ -13,14 +13,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gabion::config::{check_ordinal, discovery, file_of, gossip, member, ordinal};
-use gabion::driver::StateFile;
-use gabion::files;
-use gabion::rule::attributes::Attributes;
-use gabion::rule::policy::{MapReader, Policy, Problems};
-use gabion::rule::{Mode, Rule, RuleTable};
 use gabion::settings::Tuning;
-use gabion::table::SubSpec;
+use gabion_driver::StateFile;
 use gabion_observe::masking::{Disclosure, mask_generated_names};
+use gabion_rule::attributes::Attributes;
+use gabion_rule::policy::{MapReader, Policy, Problems};
+use gabion_rule::{Mode, Rule, RuleTable};
+use gabion_support::files;
+use gabion_table::SubSpec;
 
 use super::answers::answers;
 use super::binds::{Binds, Purpose};
@@ -249,7 +249,7 @@ impl StorageRead {
         let overrides = overrides::pump_specs(overrides::cardinality(&self.settings));
         let specs: Vec<SubSpec> = rules.iter().map(SubSpec::least).chain(overrides).collect();
         let table_bytes = self.settings.table_bytes;
-        gabion::driver::size_tunables(
+        gabion_driver::size_tunables(
             &mut gossip.tunables,
             table_bytes,
             &specs,

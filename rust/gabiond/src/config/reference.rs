@@ -1,7 +1,7 @@
 //! Reads the `reference` section and collects the files of an envoyproxy/ratelimit directory.
 //!
 //! Each file is read once, even if several links point to it, and skipped files get a notice.
-//! `gabion::rule::reference` parses their contents.
+//! `gabion_rule::reference` parses their contents.
 //!
 //! This lets gabiond serve the rules of that service unchanged. The directory is read again at each
 //! reload. If an xDS server supplies the rules, its resources take the place of the files.
@@ -9,9 +9,9 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use gabion::rule::Place;
-use gabion::rule::policy::{MapReader, Policy, PolicyError, Problems};
-use gabion::rule::reference::{self, Options, SourceFile};
+use gabion_rule::Place;
+use gabion_rule::policy::{MapReader, Policy, PolicyError, Problems};
+use gabion_rule::reference::{self, Options, SourceFile};
 
 use super::ConfigError;
 use super::files::read_config;

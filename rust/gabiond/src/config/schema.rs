@@ -145,7 +145,7 @@ pub(super) fn variable(section: &str, key: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use gabion::rule::policy::{MapReader, Problems, yaml};
+    use gabion_rule::policy::{MapReader, Problems, yaml};
 
     use super::*;
     use crate::config::{Config, Variables};

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use gabion::rule::in_flight::Transfer;
-use gabion::rule::price::{Kind, Price};
-use gabion::rule::{Mode, Rule, RuleTable};
+use gabion_rule::in_flight::Transfer;
+use gabion_rule::price::{Kind, Price};
+use gabion_rule::{Mode, Rule, RuleTable};
 
 use super::{WARNING, located_name};
 

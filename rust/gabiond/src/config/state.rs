@@ -7,8 +7,8 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use gabion::driver::{ClusterId, StateFile};
 use gabion::exact::Timeout;
+use gabion_driver::{ClusterId, StateFile};
 use gabion_observe::masking::Disclosure;
 
 use super::{Config, Discovery, ForwardAuth, Gossip};
@@ -102,7 +102,7 @@ pub(super) fn standalone_driver() -> Gossip {
         cluster: ClusterId::from_hash(0),
         keys: None,
         key_secret: None,
-        tunables: gabion::node::Tunables::default(),
+        tunables: gabion_node::Tunables::default(),
         error_budget_ppm: None,
         discovery: Discovery::default(),
     }

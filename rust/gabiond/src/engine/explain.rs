@@ -6,10 +6,10 @@
 //! Envoy modules. `Preview` lets that code select rules, read counters and build a response as a
 //! real call to gabiond would.
 
-use gabion::pipeline::{Batch, Descriptor, Summary};
-use gabion::rule::{Rule, RuleIdx, RuleTable, Scan};
 use gabion_admin::preview as explain;
 use gabion_admin::preview::{Answer, Previewed, Skip};
+use gabion_pipeline::{Batch, Descriptor, Summary};
+use gabion_rule::{Rule, RuleIdx, RuleTable, Scan};
 use serde_json::Value;
 
 use super::Engine;
@@ -125,7 +125,7 @@ impl Previewed for Preview<'_> {
 }
 
 /// Converts a descriptor of the admin API to a protobuf one.
-pub(crate) fn to_protocol(entries: gabion::admin::Descriptor) -> RateLimitDescriptor {
+pub(crate) fn to_protocol(entries: gabion_admin::api::Descriptor) -> RateLimitDescriptor {
     let entries = entries.into_iter().map(|(key, value)| Entry {
         key: key.into(),
         value: value.into(),
@@ -141,7 +141,7 @@ pub(crate) fn to_protocol(entries: gabion::admin::Descriptor) -> RateLimitDescri
 /// # Errors
 /// A part is not `key=value`.
 pub fn parse_descriptor(text: &str) -> Result<RateLimitDescriptor, String> {
-    gabion::admin::parse_descriptor(text.as_bytes()).map(to_protocol)
+    gabion_admin::api::parse_descriptor(text.as_bytes()).map(to_protocol)
 }
 
 #[cfg(test)]
@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn descriptors_are_read_as_they_are_shown() {
         let round_trip = |given: &str| {
-            parse_descriptor(given).map(|d| gabion::explain::text(&keys_and_values(&d)))
+            parse_descriptor(given).map(|d| gabion_admin::explain::text(&keys_and_values(&d)))
         };
         assert_eq!(round_trip("a=b"), Ok("a=b".to_owned()));
         assert_eq!(round_trip("a=b,c=d=e"), Ok("a=b,c=d=e".to_owned()));

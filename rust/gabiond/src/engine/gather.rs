@@ -1,4 +1,4 @@
-//! Translates the descriptors of a protobuf request for [`gabion::pipeline`].
+//! Translates the descriptors of a protobuf request for [`gabion_pipeline`].
 //!
 //! A [`Call`] selects the rules of each descriptor. The pipeline keeps only a hashed key and the
 //! descriptor's position in each check, so it comes back through [`Store`] and [`Host`] when it
@@ -10,20 +10,20 @@
 //! *tenant* by which a queue takes turns. Whatever is too large to select is skipped, and reported
 //! through `Warnings::fail_open`.
 
-use gabion::driver::ClusterClock;
-use gabion::pipeline::bans::Ban;
-use gabion::pipeline::caller::Caller;
-use gabion::pipeline::clients::{Client, counts_by_address, counts_by_forwarded, forwarded_in_key};
-use gabion::pipeline::lifecycle::{Catalog, Host};
-use gabion::pipeline::{Batch, Check, Cost, Descriptor, Entry, ReferenceMode, Selector, Store};
-use gabion::rule::queue::Tenant;
-use gabion::rule::{Applies, Counted, Dropped, Key, RuleIdx, Scan};
 use gabion::runtime::{Ruleset, Warnings};
-use gabion::table::RawMem;
-use gabion::table::denied::DeniedKeys;
-use gabion::table::in_flight::Slots;
+use gabion_driver::ClusterClock;
 use gabion_observe::overrides::Override;
 use gabion_observe::unmatched::Unmatched;
+use gabion_pipeline::bans::Ban;
+use gabion_pipeline::caller::Caller;
+use gabion_pipeline::clients::{Client, counts_by_address, counts_by_forwarded, forwarded_in_key};
+use gabion_pipeline::lifecycle::{Catalog, Host};
+use gabion_pipeline::{Batch, Check, Cost, Descriptor, Entry, ReferenceMode, Selector, Store};
+use gabion_rule::queue::Tenant;
+use gabion_rule::{Applies, Counted, Dropped, Key, RuleIdx, Scan};
+use gabion_table::RawMem;
+use gabion_table::denied::DeniedKeys;
+use gabion_table::in_flight::Slots;
 use smallvec::SmallVec;
 
 use super::returns::released_by;
@@ -31,8 +31,8 @@ use super::{Port, overdraft};
 use crate::limits::ENTRIES_MAX;
 use crate::policy::Policy;
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest};
-use crate::tally::Cause;
 use crate::{Counters, overrides};
+use gabion_pipeline::stats::Cause;
 
 /// One request under one policy.
 #[derive(Clone, Copy)]

@@ -15,15 +15,15 @@
 
 use std::mem::replace;
 
-use gabion::driver::monotonic_ns;
 use gabion::exact::Owners;
 use gabion::in_flight::Flight;
-use gabion::pipeline::Batch;
-use gabion::pipeline::lifecycle::{Decided, End, Estimate, QueueOutcome, Queued, reports};
-use gabion::rule::queue::Queue;
-use gabion::rule::{RuleTable, Scan};
 use gabion::runtime::Throttle;
+use gabion_driver::monotonic_ns;
 use gabion_observe::zero_hits::warn_if_slot_is_skipped;
+use gabion_pipeline::Batch;
+use gabion_pipeline::lifecycle::{Decided, End, Estimate, QueueOutcome, Queued, reports};
+use gabion_rule::queue::Queue;
+use gabion_rule::{RuleTable, Scan};
 
 use super::gather::Call;
 use super::{Engine, Port};

@@ -16,14 +16,14 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use gabion::pipeline::Check;
-use gabion::rule::price;
-use gabion::rule::{Mode, Overdraft as Setting};
-use gabion::table::Overdraft;
+use gabion_pipeline::Check;
+use gabion_rule::{Mode, Overdraft as Setting, price};
+use gabion_table::Overdraft;
 
 use crate::policy::Policy;
 use crate::protocol::RateLimitRequest;
-use crate::tally::{RuleTally, Said};
+use crate::tally::RuleTally;
+use gabion_pipeline::stats::Said;
 
 /// Marks the charges of `request` that are recorded even if it is denied.
 // spec: rule-34
@@ -80,7 +80,7 @@ fn warn(policy: &Policy, tally: &RuleTally, check: &Check) {
     if price::is_set(policy.rules().extensions(check.rule)) {
         return;
     }
-    if tally.overdraft_warning.pass(gabion::driver::monotonic_ns()) {
+    if tally.overdraft_warning.pass(gabion_driver::monotonic_ns()) {
         tracing::warn!(
             event = "overdraft_needed",
             rule = rule.name,

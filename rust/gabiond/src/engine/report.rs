@@ -22,13 +22,13 @@ mod named;
 
 use std::collections::BTreeMap;
 
-use gabion::driver::monotonic_ns;
 use gabion::http_request::UNSERVED_STATUS_MIN;
-use gabion::pipeline::{Descriptor, Entry, Rules};
-use gabion::rule::in_flight::{Report, Transfer};
-use gabion::rule::price::{self, Amount, Kind};
-use gabion::rule::{RuleIdx, RuleTable};
 use gabion::runtime::Throttle;
+use gabion_driver::monotonic_ns;
+use gabion_pipeline::{Descriptor, Entry, Rules};
+use gabion_rule::in_flight::{Report, Transfer};
+use gabion_rule::price::{self, Amount, Kind};
+use gabion_rule::{RuleIdx, RuleTable};
 
 use super::returns::RELEASE_KEY;
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest};

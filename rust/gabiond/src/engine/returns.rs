@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use gabion::in_flight::{Held, LeaseId};
-use gabion::pipeline::{Batch, Finding};
+use gabion_pipeline::{Batch, Finding};
 use prost_types::value::Kind;
 
 use super::{Engine, Port, report};

@@ -20,13 +20,12 @@ use axum::response::{IntoResponse, Response};
 use crate::config::ForwardAuth;
 use crate::engine::Port;
 use crate::http_port::Refusals;
-use crate::json;
 use crate::member::Member;
-use crate::metadata;
 use crate::protocol::{Code, RateLimitResponse};
 use crate::service::Service;
-use crate::tally::Cause;
+use crate::{json, metadata};
 pub(crate) use connection::serve;
+use gabion_pipeline::stats::Cause;
 
 /// What all connections share.
 struct Endpoint {

@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use axum::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
 use gabion::http_request::{Field, Router};
-use gabion::pipeline::clients::is_forwarded;
+use gabion_pipeline::clients::is_forwarded;
 
 use crate::config::ForwardAuth;
 use crate::protocol::{Entry, RateLimitDescriptor, RateLimitRequest};

@@ -11,8 +11,8 @@ mod values;
 
 use std::fmt;
 
-use gabion::metrics::Page;
-use gabion::stats::Cause;
+use gabion_admin::metrics::Page;
+use gabion_pipeline::stats::Cause;
 
 use crate::member::Member;
 use crate::net::Failure;

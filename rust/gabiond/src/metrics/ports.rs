@@ -6,7 +6,7 @@
 use std::fmt;
 
 use crate::net::{Failure, View};
-use gabion::metrics::Page;
+use gabion_admin::metrics::Page;
 
 /// The failures of one kind, on all ports together.
 pub(super) fn failures(ports: &[(&'static str, View)], kind: Failure) -> u64 {

@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
-use gabion::metrics::Page;
+use gabion_admin::metrics::Page;
 
 pub(super) fn write(page: &mut Page<'_, '_>, started: SystemTime) -> fmt::Result {
     let cpu = clock_gettime(ClockId::ProcessCPUTime);

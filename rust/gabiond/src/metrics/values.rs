@@ -11,11 +11,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use gabion::metrics::{OTHERS, Page, RULE_COUNTERS, label, values_label};
+use gabion_admin::metrics::{OTHERS, Page, RULE_COUNTERS, label, values_label};
 
 use crate::member::Member;
 use crate::policy::Policy;
-use crate::tally::RuleCounts;
+use gabion_pipeline::stats::RuleCounts;
 
 /// Domain, rule and values.
 type Labels = (String, String, String);

@@ -195,7 +195,7 @@ impl Gate {
     /// Accepts a connection, first waiting until the port is below its connection limit.
     async fn next(&mut self) -> Visitor {
         if self.slots.available_permits() == 0
-            && self.full_warning.pass(gabion::driver::monotonic_ns())
+            && self.full_warning.pass(gabion_driver::monotonic_ns())
         {
             tracing::warn!(
                 event = "connection_limit_reached",

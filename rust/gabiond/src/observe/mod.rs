@@ -11,16 +11,14 @@ mod values;
 
 use std::time::{Duration, Instant};
 
-use gabion::admit::Reading;
-use gabion::driver::monotonic_ns;
-use gabion::rule::{CounterIdentity, Key};
-use gabion::runtime::{DECISIONS_TARGET, VerdictLine};
-pub use gabion::runtime::{Gate, OwnWords, Take};
-use gabion::sampling::text::Formatter;
-pub use gabion::sampling::{BOUNDS_NS, HALF_LIFE_S, KeyUse, Latency, TopKeys};
-use gabion::sampling::{KeySample, KeySketches, Samples, is_due};
-use gabion::stats::Said;
+use gabion::runtime::{DECISIONS_TARGET, Gate, OwnWords, VerdictLine};
+use gabion_admit::Reading;
+use gabion_driver::monotonic_ns;
 use gabion_observe::masking::Disclosure;
+use gabion_observe::sampling::text::Formatter;
+use gabion_observe::sampling::{KeySample, KeySketches, Latency, Samples, TopKeys, is_due};
+use gabion_pipeline::stats::Said;
+use gabion_rule::{CounterIdentity, Key};
 
 use crate::config::Observe;
 use crate::protocol::RateLimitDescriptor;

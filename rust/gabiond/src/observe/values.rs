@@ -18,11 +18,12 @@ use std::hash::{BuildHasher as _, Hasher as _};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use gabion::rule::Rule;
-use gabion::sampling::text::{Formatter, Text};
 use gabion_observe::masking;
+use gabion_observe::sampling::text::{Formatter, Text};
+use gabion_rule::Rule;
 
-use crate::tally::{RuleCounts, RuleTally, Said};
+use crate::tally::RuleTally;
+use gabion_pipeline::stats::{RuleCounts, Said};
 
 /// The longest probe sequence. Values that find no slot within it use the overflow counter.
 const PROBES: usize = 16;
@@ -286,7 +287,7 @@ fn named<'d>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gabion::rule::policy::parse_limits;
+    use gabion_rule::policy::parse_limits;
 
     const ALLOWED: Verdict = Verdict {
         said: Said::Allowed,

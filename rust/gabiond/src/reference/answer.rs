@@ -23,12 +23,12 @@ use std::fmt::Write as _;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use gabion::admit::Plan;
-use gabion::pipeline::{Finding, InOrder, ReferenceMode, ReferenceRule, Summary};
-use gabion::rule::reference::Entry;
-use gabion::rule::{DescriptorPattern, OverrideUnit, Rule, RuleIdx, RuleTable};
-use gabion::sampling::text::Formatter;
+use gabion_admit::Plan;
 use gabion_observe::masking::{masked_value, random_literal};
+use gabion_observe::sampling::text::Formatter;
+use gabion_pipeline::{Finding, InOrder, ReferenceMode, ReferenceRule, Summary};
+use gabion_rule::reference::Entry;
+use gabion_rule::{DescriptorPattern, OverrideUnit, Rule, RuleIdx, RuleTable};
 use prost_types::Struct;
 use smallvec::SmallVec;
 

@@ -11,8 +11,8 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use gabion::rule::policy::yaml::{self, Node};
-use gabion::rule::policy::{MapReader, PolicyError, Problems};
+use gabion_rule::policy::yaml::{self, Node};
+use gabion_rule::policy::{MapReader, PolicyError, Problems};
 use regex::{Captures, Regex};
 
 pub(super) type Labels = BTreeMap<String, String>;

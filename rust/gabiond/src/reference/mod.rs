@@ -1,5 +1,5 @@
 //! Compatibility with envoyproxy/ratelimit, the reference service: its environment variables,
-//! responses, debug port and statistics. Its file format is in `gabion::rule::reference`.
+//! responses, debug port and statistics. Its file format is in `gabion_rule::reference`.
 //!
 //! With these, gabiond can replace that service without changes to a deployment or its dashboards.
 //! `process` reads the variables at the start, through `env`. For each decision, `answer` and

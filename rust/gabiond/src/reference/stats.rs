@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock, PoisonError, RwLock};
 use std::time::Instant;
 
-use gabion::instance::ReloadRecord;
-use gabion::stats::{Cause, Tally};
+use gabion_admin::instance::ReloadRecord;
+use gabion_pipeline::stats::{Cause, Tally};
 use regex::{Captures, Regex};
 
 /// How many series may be named after what requests contain, and how long such a name may be.

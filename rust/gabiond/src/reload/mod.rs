@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak, mpsc};
 use std::time::Instant;
 
-pub use gabion::runtime::{Applied, Change, Counts, What, changes};
+use gabion::runtime::Applied;
 use gabion_observe::events::Event;
 use gabion_support::heap;
 use gabion_support::watch::Watch;

@@ -10,7 +10,7 @@
 
 use std::collections::HashMap;
 
-use gabion::rule::{Key, RuleIdx};
+use gabion_rule::{Key, RuleIdx};
 use serde::Serialize;
 
 use super::limits::RESIDENT_CLIENTS;

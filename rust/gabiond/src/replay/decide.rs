@@ -14,16 +14,16 @@
 //! `Policy::written` has the rules as they were configured. A replay has the rules of only one
 //! domain.
 
-use gabion::admit::{GcraPlan, Plan};
-use gabion::pipeline::bans::{Ban, BanState};
-use gabion::pipeline::prices::late_cost;
-use gabion::pipeline::{Batch, Check, Descriptor, Entry, Store};
-use gabion::rule::{Counted, Dropped, Key, Mode, Rate, Rule, RuleIdx};
 use gabion::specs::TableSpecs;
-use gabion::stats::Said;
-use gabion::table::denied::DeniedKeys;
-use gabion::table::limits::OPEN_LIMIT;
-use gabion::table::{Charge, RawMem, SubSpec};
+use gabion_admit::{GcraPlan, Plan};
+use gabion_pipeline::bans::{Ban, BanState};
+use gabion_pipeline::prices::late_cost;
+use gabion_pipeline::stats::Said;
+use gabion_pipeline::{Batch, Check, Descriptor, Entry, Store};
+use gabion_rule::{Counted, Dropped, Key, Mode, Rate, Rule, RuleIdx};
+use gabion_table::denied::DeniedKeys;
+use gabion_table::limits::OPEN_LIMIT;
+use gabion_table::{Charge, RawMem, SubSpec};
 use smallvec::SmallVec;
 
 use super::clients::{Client, Clients};

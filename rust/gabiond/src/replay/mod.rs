@@ -12,7 +12,7 @@
 use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
-use gabion::rule::parse_duration_ns;
+use gabion_rule::parse_duration_ns;
 
 mod advice;
 mod balancers;

@@ -13,14 +13,14 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use gabion::pipeline::Rules;
-use gabion::rule::attributes::{Attributes, Derivation};
-use gabion::rule::policy::parse_limits;
-use gabion::rule::price::{Kind, Price};
-use gabion::rule::{
+use gabion_lists::{Sources, load_once};
+use gabion_pipeline::Rules;
+use gabion_rule::attributes::{Attributes, Derivation};
+use gabion_rule::policy::parse_limits;
+use gabion_rule::price::{Kind, Price};
+use gabion_rule::{
     FlagIdx, KeyHasher, Matching, Mode, Pace, Rule, RuleIdx, RuleTable, Share, own_limits, queue,
 };
-use gabion_lists::{Sources, load_once};
 use serde_json::json;
 
 use super::log::{ClientFrom, is_address, is_forwarded, nginx_variable};

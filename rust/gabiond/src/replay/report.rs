@@ -10,7 +10,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use gabion::rule::{Extensions, Rule};
+use gabion_rule::{Extensions, Rule};
 use serde::Serialize;
 
 use super::clients::Client;

@@ -3,7 +3,7 @@
 //! The terminal and HTML reports of `gabiond replay` share these. Clients choose much of the text
 //! in an access log, so such text passes through `printable` before it is shown.
 
-use gabion::sampling::text::is_unprintable;
+use gabion_observe::sampling::text::is_unprintable;
 
 use super::limits::SHOWN_CHARS;
 

@@ -10,7 +10,7 @@
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Seek as _, Write as _};
 
-use gabion::rule::Key;
+use gabion_rule::Key;
 
 use super::limits::PARTITIONS;
 

@@ -13,9 +13,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use gabion::admit::GcraPlan;
-use gabion::pipeline::Batch;
-use gabion::rule::Rate;
+use gabion_admit::GcraPlan;
+use gabion_pipeline::Batch;
+use gabion_rule::Rate;
 use serde::Serialize;
 
 use super::advice::DryRun;

@@ -12,10 +12,10 @@
 
 use std::sync::Arc;
 
-use gabion::admit::Plan;
-use gabion::rule::RuleIdx;
-use gabion::table::limits::SCRUB_AGE_EPOCHS;
-use gabion::table::{SubSpec, carry};
+use gabion_admit::Plan;
+use gabion_rule::RuleIdx;
+use gabion_table::limits::SCRUB_AGE_EPOCHS;
+use gabion_table::{SubSpec, carry};
 
 use super::limits::TABLE_START_BYTES;
 use crate::Counters;

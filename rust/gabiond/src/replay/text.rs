@@ -7,7 +7,7 @@
 
 use std::cmp::Reverse;
 
-use gabion::rule::DurationText;
+use gabion_rule::DurationText;
 
 use super::clients::Client;
 use super::limits::SECOND_NS;

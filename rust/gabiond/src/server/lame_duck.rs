@@ -17,7 +17,7 @@ use tonic::service::Interceptor;
 
 use crate::engine::Engine;
 use crate::net::View;
-use crate::tally::Tally;
+use gabion_pipeline::stats::Tally;
 
 /// Traffic counts as gone after a fifth of `drain_timeout` without calls, or after this time if
 /// that is shorter.

@@ -118,7 +118,7 @@ fn read_pem<T: PemObject>(variable: &str) -> Result<Vec<T>, String> {
     let Some(path) = text(variable) else {
         return Ok(Vec::new());
     };
-    let bytes = gabion::files::read(Path::new(&path), CERTIFICATE_BYTES)
+    let bytes = gabion_support::files::read(Path::new(&path), CERTIFICATE_BYTES)
         .map_err(|error| invalid(variable, format!("{path}: {error}")))?;
     let items: Result<Vec<T>, _> = T::pem_slice_iter(&super::pem(&bytes)).collect();
     match items {

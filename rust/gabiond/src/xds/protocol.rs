@@ -10,7 +10,7 @@
 
 use std::fmt::Write as _;
 
-use gabion::rule::reference::SourceFile;
+use gabion_rule::reference::SourceFile;
 use prost::Message;
 use prost_types::value::Kind;
 use prost_types::{Any, Struct};

@@ -74,7 +74,7 @@ impl Settings {
         let delay = delay.min(self.max_backoff.max(MIN_BACKOFF));
         // A random byte, so up to 255/512 of the delay is taken off. The generator of gossip's
         // incarnation numbers serves only as a source of randomness here.
-        let random = gabion::driver::random_incarnation().to_le_bytes()[1];
+        let random = gabion_driver::random_incarnation().to_le_bytes()[1];
         delay - delay / 512 * u32::from(if self.jitter { random } else { 0 })
     }
 }

@@ -1,9 +1,9 @@
 //! Memory, evictions, large policies, and the agreement of `check` with start-up.
 
 use crate::common::*;
-use gabion::rule::parse_size_bytes;
-use gabion::table::SubSpec;
+use gabion_rule::parse_size_bytes;
 use gabion_server::config::{Config, Variables};
+use gabion_table::SubSpec;
 
 const PER_ADDRESS: &str =
     "limits:\n- {name: ip, domain: d, rate: 2r/h, descriptors: [{key: ip}]}\n";
@@ -89,10 +89,10 @@ fn the_memory_limits_of_nginxs_manifests_cover_the_stated_total() {
         let conf = source(&format!("deploy/kubernetes/{directory}/nginx.conf"));
         assert!(!conf.contains("max_cells"), "{directory}");
         let zone = parse_size_bytes(after(&conf, "zone=gabion:")).unwrap();
-        let mut tunables = gabion::node::Tunables::default();
-        gabion::driver::size_tunables(&mut tunables, zone, &rules, None);
+        let mut tunables = gabion_node::Tunables::default();
+        gabion_driver::size_tunables(&mut tunables, zone, &rules, None);
         // A reload briefly holds a second zone.
-        let total = gabion::driver::memory_bound(zone, &rules, &tunables) + zone + NGINX_ITSELF;
+        let total = gabion_driver::memory_bound(zone, &rules, &tunables) + zone + NGINX_ITSELF;
         let limit = memory_limit(&source(&format!(
             "deploy/kubernetes/{directory}/{name}.yaml"
         )));

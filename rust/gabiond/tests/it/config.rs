@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::common::*;
-use gabion::admit::headers::Families;
+use gabion_admit::headers::Families;
 use gabion_server::config::{Answers, Config, ConfigError, Variables, When};
 
 const LIMITS: &str = "limits:\n- {name: ip, domain: edge, rate: 10r/s, \
@@ -71,7 +71,7 @@ fn a_deployed_file_with_every_knob_loads_and_says_what_is_not_needed() {
     assert_eq!(gossip.error_budget_ppm, Some(5_000));
     assert_eq!(gossip.tunables.min_emit_interval_ns, 2_000_000);
     assert_eq!(gossip.tunables.max_cells, 100_000);
-    assert_eq!(gossip.tunables.fanout, gabion::node::Fanout::Members(3));
+    assert_eq!(gossip.tunables.fanout, gabion_node::Fanout::Members(3));
     assert_eq!(gossip.discovery.addresses.len(), 2);
     assert_eq!(
         gossip.discovery.dns,

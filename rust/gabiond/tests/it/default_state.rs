@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use gabion_testkit::internal::ShiftedClock;
+use gabion_testkit::ShiftedClock;
 
 use crate::common::*;
 

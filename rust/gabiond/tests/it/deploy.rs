@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::common::prometheus::{Family, parse};
 use crate::common::*;
-use gabion::rule::policy::yaml::{self, Node};
+use gabion_rule::policy::yaml::{self, Node};
 
 /// The labels that Prometheus adds to a target's series, and the histogram bucket label.
 const OF_THE_TARGET: [&str; 3] = ["instance", "job", "le"];

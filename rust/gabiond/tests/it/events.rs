@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use gabion_testkit::internal::{Webhook, retry_after_stall};
 use gabion_testkit::wait::avoid_midnight;
+use gabion_testkit::{Webhook, retry_after_stall};
 
 use crate::common::*;
 use crate::protocol::metadata;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::process::{Command, Output};
 
-use gabion_testkit::internal::{ShiftedClock, Webhook};
+use gabion_testkit::{ShiftedClock, Webhook};
 
 use crate::common::*;
 

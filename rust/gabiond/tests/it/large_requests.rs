@@ -1,8 +1,8 @@
 //! With default settings, no size or shape of request escapes a limit.
 
 use crate::common::*;
+use gabion_pipeline::stats::Cause;
 use gabion_server::protocol::RateLimitDescriptor;
-use gabion_server::tally::Cause;
 
 const RULES: &str = "limits:
 - {name: wide, domain: d, rate: 1000r/h, descriptors: [{key: wide}]}

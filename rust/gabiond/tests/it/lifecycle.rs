@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::*;
 use gabion_server::protocol::SERVICE_NAME;
-use gabion_testkit::internal::retry_after_stall;
+use gabion_testkit::retry_after_stall;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;

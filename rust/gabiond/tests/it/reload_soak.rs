@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::common::*;
+use gabion::runtime::Counts;
+use gabion_pipeline::stats::Cause;
 use gabion_server::config::{Config, Variables};
 use gabion_server::member::Member;
-use gabion_server::reload::Counts;
-use gabion_server::tally::Cause;
 
 const KEYS: usize = 300;
 const LIMIT: u64 = 1_000;

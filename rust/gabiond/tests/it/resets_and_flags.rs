@@ -1,9 +1,9 @@
 //! The effect of resets and flags on decisions, standalone and in a cluster.
 
 use crate::common::*;
-use gabion::driver::OrderError;
-use gabion::node::Reach;
-use gabion::rule::Share;
+use gabion_driver::OrderError;
+use gabion_node::Reach;
+use gabion_rule::Share;
 use gabion_server::member::Member;
 use gabion_server::orders::OrderFailure;
 

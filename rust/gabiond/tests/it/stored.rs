@@ -13,7 +13,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use gabion_testkit::internal::ShiftedClock;
+use gabion_testkit::ShiftedClock;
 use gabion_testkit::wait::poll;
 
 use crate::common::*;

@@ -1,8 +1,8 @@
 //! Tests of the release 0.1 decision API.
 use super::*;
-use gabion::admit::Plan;
-use gabion::rule::{Algorithm, CounterIdentity, Sliding};
-use gabion::table::{RawMem, SubSpec};
+use gabion_admit::Plan;
+use gabion_rule::{Algorithm, CounterIdentity, Sliding};
+use gabion_table::{RawMem, SubSpec};
 
 const NOW_NS: u64 = 1_700_000_000_000_000_000;
 const HOUR_NS: u64 = 3_600_000_000_000;

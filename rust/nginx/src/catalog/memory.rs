@@ -8,10 +8,9 @@
 //! `catalog` calls this for each configured zone, and `retention` for each zone of removed rules. A
 //! `SubSpec` describes one rule's part of the table.
 
-use gabion::admit::Pacing;
-use gabion::rule::own_limits;
-use gabion::rule::{CounterIdentity, KeyHasher, Rule, Tier};
-use gabion::table::SubSpec;
+use gabion_admit::Pacing;
+use gabion_rule::{CounterIdentity, KeyHasher, Rule, Tier, own_limits};
+use gabion_table::SubSpec;
 
 /// Rows have a different layout from this limit up. A window's limit is otherwise not part of the
 /// memory name, so a reload can change it and keep the counts.

@@ -7,9 +7,9 @@
 //!
 //! The template comes from `gabion_bind`, a built-in default, or the variable of the same name.
 
-use gabion::rule::lists::list_of;
-use gabion::rule::policy::yaml::nearest;
-use gabion::rule::{Matching, RuleTable};
+use gabion_rule::lists::list_of;
+use gabion_rule::policy::yaml::nearest;
+use gabion_rule::{Matching, RuleTable};
 
 use crate::error::{ConfError, did_you_mean};
 use crate::limits::BINDS_MAX;

@@ -1,6 +1,6 @@
 //! Tests of the catalog.
 use super::*;
-use gabion::rule::Place;
+use gabion_rule::Place;
 
 fn catalog(lines: &[&str]) -> Result<Catalog, ConfError> {
     let mut settings = Settings::default();
@@ -138,7 +138,7 @@ fn rules_of_the_file_are_bound_by_name_or_by_directive() {
         name: "z".into(),
         bytes: 1 << 20,
     });
-    settings.file_rules = gabion::rule::policy::parse_limits("limits.yaml", yaml)
+    settings.file_rules = gabion_rule::policy::parse_limits("limits.yaml", yaml)
         .unwrap()
         .rules;
     let unbound = Catalog::build(&settings, None).unwrap_err().to_string();
@@ -191,7 +191,7 @@ fn a_rule_takes_the_default_of_its_declared_flag() {
         settings.apply(words[0], &words[1..], place).unwrap();
     }
     let yaml = "limits: [{name: tier, domain: d, descriptors: [{key: k}], rate: 1r/s}]";
-    let read = gabion::rule::policy::parse_limits("limits.yaml", yaml).unwrap();
+    let read = gabion_rule::policy::parse_limits("limits.yaml", yaml).unwrap();
     settings.file_rules = read.rules;
     let built = Catalog::build(&settings, None).unwrap();
     let switch = built.rules[0].rule.switch.as_ref().unwrap();
@@ -208,7 +208,7 @@ fn a_tiered_rule_has_no_table_limit_and_replicates_by_its_smallest_tier() {
     let yaml = "limits: [{name: t, domain: d, match: request, descriptors: [{key: k}], \
                 rate: 9r/m, tiers: {by: plan, rates: {a: 5r/m, b: 20000000r/m}}}, \
                 {name: u, domain: d, match: request, descriptors: [{key: k}], mode: unlimited}]";
-    let read = gabion::rule::policy::parse_limits("limits.yaml", yaml).unwrap();
+    let read = gabion_rule::policy::parse_limits("limits.yaml", yaml).unwrap();
     settings.file_rules = read.rules;
     let catalog = Catalog::build(&settings, None).unwrap();
     let (tiers, free) = (&catalog.rules[0], &catalog.rules[1]);

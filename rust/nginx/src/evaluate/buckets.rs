@@ -18,13 +18,13 @@
 use std::iter;
 use std::time::Instant;
 
-use gabion::admit::Verdict;
-use gabion::admit::headers::Shown;
-use gabion::pipeline::bans::BanState;
-use gabion::pipeline::lifecycle::Decided;
-use gabion::pipeline::{Batch, Check, Cost, Finding, Rules, Selector, Summary};
-use gabion::rule::{Applies, Counted, Dropped, Mode, RuleIdx};
-use gabion::stats::{Counter, Said};
+use gabion_admit::Verdict;
+use gabion_admit::headers::Shown;
+use gabion_pipeline::bans::BanState;
+use gabion_pipeline::lifecycle::Decided;
+use gabion_pipeline::stats::{Counter, Said};
+use gabion_pipeline::{Batch, Check, Cost, Finding, Rules, Selector, Summary};
+use gabion_rule::{Applies, Counted, Dropped, Mode, RuleIdx};
 
 use super::{Evaluator, RequestContext, Scratch, Stage, State, Unfinished, Variable};
 use crate::answer::{Answer, Status};

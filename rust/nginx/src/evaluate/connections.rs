@@ -13,15 +13,15 @@
 //! reports a rejection or a wait, but lets the request pass. A *tenant* is a value of
 //! `queue_fair_by`, and a queue serves its tenants in turn.
 
-use gabion::pipeline::clients::Client;
-use gabion::pipeline::lifecycle::{self, Decided, First, Present};
-use gabion::pipeline::{Batch, Check, Cost, Selector, Store};
-use gabion::rule::queue::{Queue, Tenant};
-use gabion::rule::{Applies, Counted, Dropped, Key, Mode, RuleIdx};
-use gabion::stats::{Counter, Said};
-use gabion::table::denied::DeniedKeys;
-use gabion::table::in_flight::Slots;
-use gabion::table::{RawMem, Table};
+use gabion_pipeline::clients::Client;
+use gabion_pipeline::lifecycle::{self, Decided, First, Present};
+use gabion_pipeline::stats::{Counter, Said};
+use gabion_pipeline::{Batch, Check, Cost, Selector, Store};
+use gabion_rule::queue::{Queue, Tenant};
+use gabion_rule::{Applies, Counted, Dropped, Key, Mode, RuleIdx};
+use gabion_table::denied::DeniedKeys;
+use gabion_table::in_flight::Slots;
+use gabion_table::{RawMem, Table};
 
 use super::{Evaluator, RequestContext, Scratch, Stage, Variable};
 use crate::answer::{Answer, Status};

@@ -9,12 +9,12 @@
 //! led the request through several upstreams, their costs are added up, as [`crate::reported`]
 //! describes.
 
-use gabion::pipeline::lifecycle::{Charging, Lifecycle};
-use gabion::pipeline::{Check, Finding, Rules as _};
-use gabion::rule::RuleIdx;
-use gabion::rule::price::{self, Amount, Kind};
-use gabion::stats::Counter;
 use gabion_observe::cost;
+use gabion_pipeline::lifecycle::{Charging, Lifecycle};
+use gabion_pipeline::stats::Counter;
+use gabion_pipeline::{Check, Finding, Rules as _};
+use gabion_rule::RuleIdx;
+use gabion_rule::price::{self, Amount, Kind};
 
 use super::{Evaluator, RequestContext, Variable};
 use crate::reported::{Reported, Upstream};

@@ -9,7 +9,7 @@
 //! When `/api` redirects to a location without a `gabion_limit`, `replaces` is true, and `site` is
 //! skipped.
 
-use gabion::rule::RuleIdx;
+use gabion_rule::RuleIdx;
 
 /// A directive that selects rules. A level inherits each of them separately.
 #[derive(Clone, Copy)]

@@ -16,11 +16,10 @@ use std::hint::cold_path;
 use std::iter;
 
 use arrayvec::ArrayVec;
-use gabion::admit::headers::Shown;
-use gabion::pipeline::Check;
-use gabion::pipeline::standing_of;
-use gabion::rule::{Matching, Mode, RuleIdx, RuleTable};
-use gabion::stats::Counter;
+use gabion_admit::headers::Shown;
+use gabion_pipeline::stats::Counter;
+use gabion_pipeline::{Check, standing_of};
+use gabion_rule::{Matching, Mode, RuleIdx, RuleTable};
 
 use super::{Delay, Directive, Origins, Scratch, Stage, State};
 use crate::answer::{Answer, Status};

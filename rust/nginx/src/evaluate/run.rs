@@ -20,13 +20,13 @@ use std::cell::Cell;
 use std::hint::cold_path;
 use std::time::Instant;
 
-use gabion::admit::headers::Shown;
-use gabion::pipeline::lifecycle::{self, First};
-use gabion::pipeline::run::{Charged, Progress, Sole};
-use gabion::pipeline::{Batch, Finding, Selector, Summary};
-use gabion::rule::{Counted, Dropped, RuleIdx};
-use gabion::stats::Counter;
-use gabion::table::RawMem;
+use gabion_admit::headers::Shown;
+use gabion_pipeline::lifecycle::{self, First};
+use gabion_pipeline::run::{Charged, Progress, Sole};
+use gabion_pipeline::stats::Counter;
+use gabion_pipeline::{Batch, Finding, Selector, Summary};
+use gabion_rule::{Counted, Dropped, RuleIdx};
+use gabion_table::RawMem;
 
 use super::{Decided, Evaluator, Pass, RequestContext, Scope, Scratch, State, Undecided, Variable};
 use crate::answer::{Answer, Status};

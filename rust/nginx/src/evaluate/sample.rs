@@ -15,19 +15,19 @@
 use std::hint::cold_path;
 use std::time::Instant;
 
-use gabion::denied::Denial;
-use gabion::driver::monotonic_ns;
-use gabion::pipeline::activity::UNMATCHED_MIN;
-use gabion::pipeline::bans::BanState;
-use gabion::pipeline::{Finding, Rules as _, Summary};
-use gabion::rule::RuleIdx;
-use gabion::sampling::text::Text;
-use gabion::sampling::{KeySample, is_due};
-use gabion::stats::Said;
-use gabion::table::RawMem;
+use gabion_driver::monotonic_ns;
+use gabion_observe::denied::Denial;
 use gabion_observe::events::Decided;
 use gabion_observe::history::{History, Occasion};
 use gabion_observe::masking::{Disclosure, Name};
+use gabion_observe::sampling::text::Text;
+use gabion_observe::sampling::{KeySample, is_due};
+use gabion_pipeline::activity::UNMATCHED_MIN;
+use gabion_pipeline::bans::BanState;
+use gabion_pipeline::stats::Said;
+use gabion_pipeline::{Finding, Rules as _, Summary};
+use gabion_rule::RuleIdx;
+use gabion_table::RawMem;
 
 use super::{Delay, Evaluator, RequestContext, Warning};
 use crate::admin::has_secret_key;

@@ -17,17 +17,17 @@ use std::hint::cold_path;
 use std::net::{IpAddr, Ipv4Addr};
 
 use arrayvec::ArrayVec;
-use gabion::pipeline::caller::Caller;
-use gabion::pipeline::clients::Client;
-use gabion::pipeline::{Check, Entry, Rules, Selector, Summary};
-use gabion::rule::attributes::{AttributeRef, Found, Resolver, Source};
-use gabion::rule::network::hops_in;
-use gabion::rule::{
+use gabion_pipeline::caller::Caller;
+use gabion_pipeline::clients::Client;
+use gabion_pipeline::stats::Cause;
+use gabion_pipeline::{Check, Entry, Rules, Selector, Summary};
+use gabion_rule::attributes::{AttributeRef, Found, Resolver, Source};
+use gabion_rule::network::hops_in;
+use gabion_rule::{
     DescriptorPattern, Dropped, Entries, KeyEntries, LogValues, Matching, Mode, RuleIdx, Values,
 };
-use gabion::stats::Cause;
-use gabion::table::RawMem;
-use gabion::table::denied::DeniedKeys;
+use gabion_table::RawMem;
+use gabion_table::denied::DeniedKeys;
 
 use super::{Evaluator, Pass, RequestContext, Scope, Variable, Warning};
 use crate::limits::BINDS_MAX;
@@ -363,7 +363,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         Resolver::with(attributes, &source, Resolver::client_address)
     }
 
-    /// Implements [`gabion::pipeline::Store::client`]: the client, if it is among the banned and
+    /// Implements [`gabion_pipeline::Store::client`]: the client, if it is among the banned and
     /// exempt networks in `keys`. Without attributes (`sources`), the client is nginx's address.
     #[inline(always)]
     pub(super) fn held_client(&self, keys: &DeniedKeys, now_ms: u64) -> Option<Client> {
@@ -404,7 +404,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         })
     }
 
-    /// Implements [`gabion::pipeline::Store::client_in_key`]: a held client among the addresses
+    /// Implements [`gabion_pipeline::Store::client_in_key`]: a held client among the addresses
     /// (*hops*) of the forwarded lists in a rule's key.
     pub(super) fn forwarded_client(
         &self,

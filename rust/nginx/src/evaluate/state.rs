@@ -7,8 +7,8 @@
 use std::cell::Cell;
 use std::cmp::Reverse;
 
-use gabion::admit::headers::{Families, RuleText, Shown};
-use gabion::pipeline::lifecycle::{QueueOutcome, Queued};
+use gabion_admit::headers::{Families, RuleText, Shown};
+use gabion_pipeline::lifecycle::{QueueOutcome, Queued};
 
 use super::{Evaluation, Trial};
 use crate::answer::Status;

@@ -18,11 +18,11 @@
 //! *settles* a reserved estimate, or a queue's timeout. The last three words are used only by
 //! `Queue`.
 
-use gabion::admit::queue::Place;
-use gabion::admit::{Reading, Verdict};
 use gabion::exact::{Claim, Ending, Hold, Lapse, Ruling};
-use gabion::rule::Key;
-use gabion::rule::queue::{Queue, Tenant};
+use gabion_admit::queue::Place;
+use gabion_admit::{Reading, Verdict};
+use gabion_rule::Key;
+use gabion_rule::queue::{Queue, Tenant};
 
 /// A kind, a ticket and their fields.
 type Words = [u64; 13];

@@ -25,10 +25,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use gabion::admit::queue::Queueing;
-use gabion::driver::{DriverHandle, monotonic_ns};
 use gabion::exact::{Claim, Ending, Lapse, Owners, Permit, Waited, acquire};
-use gabion::pump::InFlight;
+use gabion_admit::queue::Queueing;
+use gabion_driver::{DriverHandle, monotonic_ns};
+use gabion_pump::InFlight;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;

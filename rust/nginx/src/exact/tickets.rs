@@ -13,9 +13,9 @@
 
 use std::collections::BTreeMap;
 
-use gabion::admit::queue::Queueing;
 use gabion::exact::{Claim, Ending, Lapse, Ruling};
-use gabion::node::ownership::PARKED_MAX;
+use gabion_admit::queue::Queueing;
+use gabion_node::ownership::PARKED_MAX;
 
 use super::record::{self, Arrival, Step};
 use crate::limits::EXACT_UNSENT_BYTES_MAX;
@@ -250,9 +250,9 @@ impl<W> Tickets<W> {
 
 #[cfg(test)]
 mod tests {
-    use gabion::admit::Reading;
     use gabion::exact::Hold;
-    use gabion::rule::Key;
+    use gabion_admit::Reading;
+    use gabion_rule::Key;
 
     use super::*;
 

@@ -10,10 +10,10 @@
 use std::sync::{LazyLock, OnceLock};
 use std::task::Poll;
 
-use gabion::admin::{self, Access, Response};
-use gabion::files::{self, AdminToken};
-use gabion_admin::adapter::{headers, is_slow};
+use gabion_admin::api as admin;
+use gabion_admin::api::{Access, Response, headers, is_slow};
 use gabion_support::admin_token::GeneratedFile;
+use gabion_support::files::{self, AdminToken};
 use ngx::ffi::ngx_int_t;
 
 use super::conf::Draft;

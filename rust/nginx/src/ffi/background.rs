@@ -10,7 +10,7 @@ use std::task::Poll;
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
-use gabion::admin::Response;
+use gabion_admin::api::Response;
 
 use super::process::without_signals;
 

@@ -20,10 +20,10 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-use gabion::driver::monotonic_ns;
-use gabion::rule::price::{Kind, Price};
-use gabion::rule::{blocked_proxies, queue};
+use gabion_driver::monotonic_ns;
 use gabion_observe::events::receiver_problem;
+use gabion_rule::price::{Kind, Price};
+use gabion_rule::{blocked_proxies, queue};
 
 use super::body::Body;
 use super::conf::{Compiled, Draft, PerBlock, Plan, Ready};
@@ -372,7 +372,7 @@ impl Draft {
             compiled: catalog
                 .rules
                 .iter()
-                .zip(0..=gabion::rule::RuleIdx::MAX)
+                .zip(0..=gabion_rule::RuleIdx::MAX)
                 .map(|(bound, at)| self.compiled(&catalog, bound, at))
                 .collect(),
             sources: catalog
@@ -416,7 +416,7 @@ impl Draft {
     }
 
     /// Looks up the compiled templates of the rule with index `at`.
-    fn compiled(&self, catalog: &Catalog, bound: &Bound, at: gabion::rule::RuleIdx) -> Compiled {
+    fn compiled(&self, catalog: &Catalog, bound: &Bound, at: gabion_rule::RuleIdx) -> Compiled {
         let texts = self.texts.of(self.is_in_stream(bound));
         let text = |template: &String| -> Text { texts[template].clone() };
         let templates = self.templates(bound);

@@ -18,11 +18,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
-use gabion::pipeline::run::Sole;
-use gabion::rule::program::Program;
-use gabion::rule::{KeyHasher, Place};
-use gabion::stats::Counter;
-use gabion::table::{RawMem, Table};
+use gabion_pipeline::run::Sole;
+use gabion_pipeline::stats::Counter;
+use gabion_rule::program::Program;
+use gabion_rule::{KeyHasher, Place};
+use gabion_table::{RawMem, Table};
 
 use super::body::Body;
 use super::parser::Conf;

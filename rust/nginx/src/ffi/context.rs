@@ -14,9 +14,8 @@
 use std::cell::Cell;
 use std::net::IpAddr;
 
-use gabion::pipeline::Batch;
-use gabion::pipeline::lifecycle;
-use gabion::table::in_flight::Slots;
+use gabion_pipeline::{Batch, lifecycle};
+use gabion_table::in_flight::Slots;
 
 use super::conf::{Compiled, LocConf, Ready};
 use super::request::{Request, monotonic_ns, worker};

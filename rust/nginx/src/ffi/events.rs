@@ -17,13 +17,13 @@ use std::os::unix::net::UnixDatagram;
 use std::sync::Arc;
 use std::time::Duration;
 
-use gabion::driver::monotonic_ns;
-use gabion::rule::RuleTable;
-use gabion::rule::receiver::Receiver;
 use gabion::runtime::{changes, reload_losses};
+use gabion_driver::monotonic_ns;
 use gabion_observe::billing::{Sweeper, is_billed};
 use gabion_observe::events::{Event, Events, MEMORY_BYTES, Reader};
 use gabion_observe::history::{HISTORY_BYTES, History};
+use gabion_rule::RuleTable;
+use gabion_rule::receiver::Receiver;
 
 use super::conf::Ready;
 use super::cycle::Process;

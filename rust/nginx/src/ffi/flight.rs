@@ -24,11 +24,11 @@ use std::cell::{Cell, RefCell};
 use std::iter;
 
 use gabion::exact::{self, Claim, Ending, Lapse, Ruling, Waited};
-use gabion::pipeline::lifecycle::{Decided, Ended, Estimate, Host, Lifecycle, Terms};
-use gabion::pipeline::{Batch, Check};
-use gabion::rule::{Counted, price};
-use gabion::table::in_flight::{Slot, Slots};
 use gabion_observe::cost;
+use gabion_pipeline::lifecycle::{Decided, Ended, Estimate, Host, Lifecycle, Terms};
+use gabion_pipeline::{Batch, Check};
+use gabion_rule::{Counted, price};
+use gabion_table::in_flight::{Slot, Slots};
 use ngx::ffi::ngx_event_t;
 
 use super::context::Context;

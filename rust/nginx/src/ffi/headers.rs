@@ -9,7 +9,7 @@ use std::hint::cold_path;
 use std::iter;
 use std::ptr::NonNull;
 
-use gabion::admit::headers::full_headers;
+use gabion_admit::headers::full_headers;
 use ngx::ffi::{
     ngx_http_output_header_filter_pt, ngx_http_top_header_filter, ngx_int_t, ngx_list_push,
     ngx_list_t, ngx_table_elt_t, ngx_uint_t,

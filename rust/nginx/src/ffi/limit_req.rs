@@ -18,7 +18,7 @@
 use std::hint::cold_path;
 use std::slice;
 
-use gabion::rule::RuleIdx;
+use gabion_rule::RuleIdx;
 use ngx::ffi::ngx_int_t;
 
 use super::conf::Limits;

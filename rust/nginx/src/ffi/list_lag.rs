@@ -15,10 +15,10 @@
 
 use std::cell::Cell;
 
-use gabion::rule::attributes::Attributes;
-use gabion::rule::flag_name;
-use gabion::rule::lists::{followed, revision};
-use gabion::table::denied::DeniedKeys;
+use gabion_rule::attributes::Attributes;
+use gabion_rule::flag_name;
+use gabion_rule::lists::{followed, revision};
+use gabion_table::denied::DeniedKeys;
 
 use super::lookups;
 use super::request::monotonic_ns;

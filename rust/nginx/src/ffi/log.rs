@@ -10,8 +10,8 @@ use std::fmt::{Arguments, Write as _};
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
 
-use gabion::driver::monotonic_ns;
 use gabion::runtime::Throttle;
+use gabion_driver::monotonic_ns;
 use gabion_observe::events;
 use ngx::ffi::{
     NGX_LOG_DEBUG, NGX_LOG_EMERG, NGX_LOG_ERR, NGX_LOG_INFO, NGX_LOG_NOTICE, NGX_LOG_WARN,

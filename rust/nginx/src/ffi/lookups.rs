@@ -12,10 +12,10 @@
 use std::sync::Mutex;
 use std::time::Instant;
 
-use gabion::rule::RuleTable;
 use gabion_lists::{
     Followers, Handback, Handoff, Occasion, PATIENCE, PROXY_PATIENCE, inherit, problems,
 };
+use gabion_rule::RuleTable;
 
 use super::conf::Ready;
 use super::cycle::Process;

@@ -10,9 +10,9 @@
 use std::io;
 use std::ptr::{self, NonNull};
 
-use gabion::driver::internal::Bell;
-use gabion::pipeline::idle::Idle;
-use gabion::table::RawMem;
+use gabion_driver::Bell;
+use gabion_pipeline::idle::Idle;
+use gabion_table::RawMem;
 
 use crate::gossip::BELL;
 

@@ -6,8 +6,8 @@
 
 use std::{mem, ptr};
 
-use gabion::sampling::text::Formatter;
 use gabion_observe::masking::masked_value;
+use gabion_observe::sampling::text::Formatter;
 use ngx::ffi::ngx_http_log_ctx_t;
 
 use super::handle::Handle;

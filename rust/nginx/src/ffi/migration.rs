@@ -19,10 +19,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion::driver::monotonic_ns;
 use gabion::specs::counter_name;
-use gabion::stats::RuleCounts;
-use gabion::table::{Fingerprints, RawMem, SubSpec, Table, carry, carry_changes};
+use gabion_driver::monotonic_ns;
+use gabion_pipeline::stats::RuleCounts;
+use gabion_table::{Fingerprints, RawMem, SubSpec, Table, carry, carry_changes};
 
 use super::conf::{Ready, SharedZone};
 use super::log;

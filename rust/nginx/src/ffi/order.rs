@@ -39,8 +39,8 @@
 
 use std::collections::BTreeMap;
 
-use gabion::rule::queue::Queue;
-use gabion::rule::{Holds, RuleIdx, RuleTable};
+use gabion_rule::queue::Queue;
+use gabion_rule::{Holds, RuleIdx, RuleTable};
 use ngx::ffi::ngx_int_t;
 
 use super::code;

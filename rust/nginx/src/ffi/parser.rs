@@ -10,7 +10,7 @@
 
 use std::ffi::CStr;
 
-use gabion::rule::Place;
+use gabion_rule::Place;
 use ngx::core::CoreModuleMainConf as _;
 use ngx::ffi::{
     ngx_array_push, ngx_array_t, ngx_conf_t, ngx_hash_key_t, ngx_http_complex_value_t,

@@ -245,7 +245,7 @@ fn start(ready: &Ready) {
     let state = has_state_file.then(|| crate::state::status(&parts[0].zone));
     let drain = Arc::new(Drain::new(ready.mapped_zones().cloned().collect()));
     let draining = Arc::clone(&drain);
-    let random = gabion::driver::random_node_id();
+    let random = gabion_driver::random_node_id();
     let leader = Leader {
         parts,
         pid: std::process::id(),

@@ -12,7 +12,7 @@ use std::hint::cold_path;
 use std::{mem, ptr};
 
 use gabion::http_request::UNSERVED_STATUS_MIN;
-use gabion::pipeline::clients::is_forwarded;
+use gabion_pipeline::clients::is_forwarded;
 use ngx::ffi::{
     ngx_connection_t, ngx_hash_key, ngx_http_complex_value_t, ngx_http_core_get_method,
     ngx_http_core_run_phases, ngx_http_get_variable, ngx_http_post_request,

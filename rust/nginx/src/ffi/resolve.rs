@@ -14,11 +14,11 @@
 //! Those rules read *attributes*, named values of a request whose nginx templates are the catalog's
 //! *sources*. A *slot* is what a request holds under a concurrency limit.
 
-use gabion::pipeline::run::Sole;
-use gabion::rule::dependencies;
-use gabion::rule::price::Price;
-use gabion::rule::queue::Queue;
-use gabion::stats::Counter;
+use gabion_pipeline::run::Sole;
+use gabion_pipeline::stats::Counter;
+use gabion_rule::dependencies;
+use gabion_rule::price::Price;
+use gabion_rule::queue::Queue;
 
 use super::conf::{Draft, Limits, LocConf, Plan};
 use super::order;

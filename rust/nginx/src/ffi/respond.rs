@@ -13,7 +13,7 @@
 //! headers, which describe only enforced rules. `Families` are the groups of headers to send, such
 //! as `X-RateLimit-*`, and a `Bound` is a rule with its templates and zone.
 
-use gabion::admit::headers::{Families, RuleText, Shown};
+use gabion_admit::headers::{Families, RuleText, Shown};
 use ngx::ffi::{ngx_int_t, ngx_uint_t};
 
 use super::context::Context;
@@ -196,7 +196,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             return;
         }
         let bound = self.bound(*rule);
-        let wait_s = gabion::admit::retry_after_seconds(shown.denied_for_ns.unwrap_or(0));
+        let wait_s = gabion_admit::retry_after_seconds(shown.denied_for_ns.unwrap_or(0));
         let name = &bound.rule.name;
         let limit = self.full_limit(*rule, shown);
         let what = self.describe_request(answer, bound);

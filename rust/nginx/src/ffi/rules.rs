@@ -22,7 +22,7 @@
 use std::hint::cold_path;
 
 use gabion::Families;
-use gabion::pipeline::Check;
+use gabion_pipeline::Check;
 use ngx::ffi::ngx_int_t;
 
 use super::conf::Limits;

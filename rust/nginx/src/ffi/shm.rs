@@ -17,12 +17,11 @@ use std::ffi::c_void;
 use std::ptr::{self, NonNull};
 use std::sync::Arc;
 
-use gabion::driver::{ClusterClock, new_incarnation, random_incarnation, random_node_id};
-use gabion::rule::{CounterIdentity, Key, KeyHasher};
-use gabion::table::denied::DeniedKeys;
-use gabion::table::internal::BYTES_WITH_CLIENTS;
-use gabion::table::{RawMem, Table};
+use gabion_driver::{ClusterClock, new_incarnation, random_incarnation, random_node_id};
 use gabion_observe::masking::Disclosure;
+use gabion_rule::{CounterIdentity, Key, KeyHasher};
+use gabion_table::denied::DeniedKeys;
+use gabion_table::{BYTES_WITH_CLIENTS, RawMem, Table};
 use ngx::ffi::{
     ngx_int_t, ngx_pagesize, ngx_shared_memory_add, ngx_shm_zone_t, ngx_slab_alloc, ngx_slab_pool_t,
 };

@@ -10,9 +10,8 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as 
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use gabion::admit::period::length_ns;
-use gabion::driver::StateFile;
-use gabion::driver::internal::{companions, create_directory};
+use gabion_admit::period::length_ns;
+use gabion_driver::{StateFile, companions, create_directory};
 use gabion_support::state_directory;
 use ngx::core::{CoreModuleMainConf as _, NgxCoreModule};
 use ngx::ffi::{ngx_array_push, ngx_str_t};

@@ -5,7 +5,7 @@
 //! from shared memory. The last two are pages of the admin API, so the handler asks the library for
 //! those.
 
-use gabion_admin::adapter::Route;
+use gabion_admin::api::routes::Route;
 use ngx::ffi::ngx_int_t;
 
 use super::parser::Conf;
@@ -62,7 +62,9 @@ extern "C" fn handler(r: Request<'_>) -> ngx_int_t {
             Form::Ready => Route::Ready,
         };
         let path = route.spec().path.as_bytes();
-        let page = site.read(&gabion::admin::Request::new(b"GET", path, b"", |_| None));
+        let page = site.read(&gabion_admin::api::Request::new(b"GET", path, b"", |_| {
+            None
+        }));
         r.send(page.status, page.content_type, page.body.as_bytes())
     })
 }

@@ -9,10 +9,10 @@
 //! request. Old and new workers overlap during a reload, so each configuration has a number, and
 //! the timeline reads only the workers of the latest.
 
-use gabion::stats::Tally;
 use gabion_observe::events::Events;
 use gabion_observe::history::History;
 use gabion_observe::timeline::{Readings, Source};
+use gabion_pipeline::stats::Tally;
 
 use super::conf::Ready;
 use super::upkeep;

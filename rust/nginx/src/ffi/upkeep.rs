@@ -23,9 +23,9 @@
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
-use gabion::pipeline::lifecycle::Present;
-use gabion::rule::lists;
-use gabion::table::denied::DeniedKeys;
+use gabion_pipeline::lifecycle::Present;
+use gabion_rule::lists;
+use gabion_table::denied::DeniedKeys;
 use ngx::ffi::ngx_event_t;
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};

@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::mem::MaybeUninit;
 
-use gabion::rule::policy::yaml::nearest;
+use gabion_rule::policy::yaml::nearest;
 
 use super::context::Context;
 use super::handle::{Getter, Zeroed as _, raw};

@@ -10,10 +10,10 @@
 
 use std::fmt::Arguments;
 
-use gabion::driver::monotonic_ns;
-use gabion::stats::Cause;
+use gabion_driver::monotonic_ns;
 use gabion_observe::masking::masked_message;
 use gabion_observe::unmatched::never_matched;
+use gabion_pipeline::stats::Cause;
 use ngx::ffi::ngx_uint_t;
 
 use super::conf::SharedZone;

@@ -19,7 +19,7 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use gabion::table::Mem;
+use gabion_table::Mem;
 
 use super::renewal::keeping_lease;
 use super::{Duty, Leader, Logger, Part, Running, stop_driver};

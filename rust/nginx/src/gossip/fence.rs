@@ -17,8 +17,8 @@
 
 use std::sync::Arc;
 
-use gabion::pump::Joined;
-use gabion::table::Mem;
+use gabion_pump::Joined;
+use gabion_table::Mem;
 
 use crate::gossip::Part;
 use crate::zone::Zone;
@@ -58,10 +58,10 @@ impl<M: Mem + Send + Sync + 'static> Fence<M> {
 
 #[cfg(test)]
 mod tests {
-    use gabion::node::{Config, Input, Node, Now};
-    use gabion::pump::Pump;
-    use gabion::rule::{Key, Mode};
-    use gabion::table::{Charge, RawMem};
+    use gabion_node::{Config, Input, Node, Now};
+    use gabion_pump::Pump;
+    use gabion_rule::{Key, Mode};
+    use gabion_table::{Charge, RawMem};
 
     use super::*;
     use crate::gossip::tests::part;

@@ -8,11 +8,11 @@
 use std::net::SocketAddr;
 
 use gabion::cluster::{Cluster, Peers};
-use gabion::discovery::{KubernetesPeers, PeerAddress, PeerSet};
-use gabion::driver::internal::GossipStatus;
-use gabion::node::FormerPeer;
-use gabion::node::limits::FORMER_PEER_NS;
-use gabion::table::Mem;
+use gabion_discovery::{KubernetesPeers, PeerAddress, PeerSet};
+use gabion_driver::GossipStatus;
+use gabion_node::FormerPeer;
+use gabion_node::limits::FORMER_PEER_NS;
+use gabion_table::Mem;
 
 use crate::settings::Settings;
 use crate::zone::Zone;

@@ -10,8 +10,8 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
 
-use gabion::driver::monotonic_ns;
-use gabion::table::Mem;
+use gabion_driver::monotonic_ns;
+use gabion_table::Mem;
 
 use crate::lease::tick_of;
 use crate::limits::LEASE_LOOK_MS;

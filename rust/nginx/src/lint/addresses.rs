@@ -15,8 +15,8 @@
 //! uses the result to test a request's forwarded address against the banned networks. The *outline*
 //! is the configuration's text as a tree of directives.
 
-use gabion::pipeline::clients;
-use gabion::rule::network::Network;
+use gabion_pipeline::clients;
+use gabion_rule::network::Network;
 
 use super::flatten;
 use super::outline::Directive;

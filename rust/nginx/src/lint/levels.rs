@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use gabion::rule::{Mode, Rule, RuleIdx};
+use gabion_rule::{Mode, Rule, RuleIdx};
 
 use super::endpoints::endpoint;
 use super::idle::is_catch_all;

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::iter::Peekable;
 
-use gabion::rule::Place;
+use gabion_rule::Place;
 
 use crate::cost::is_among;
 use crate::truth::is_true;

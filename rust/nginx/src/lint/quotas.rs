@@ -13,8 +13,8 @@
 //! An `Applied` is a rule in force at a level, with the name that selects it and whether it is
 //! deferred. Its `at` is its index among all rules.
 
-use gabion::rule::Mode;
-use gabion::rule::{price, queue::Queue};
+use gabion_rule::queue::Queue;
+use gabion_rule::{Mode, price};
 
 use super::levels::{Applied, Level, Rules, SELECTORS, described};
 use super::locations::Locations;

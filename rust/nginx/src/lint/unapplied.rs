@@ -14,7 +14,7 @@
 
 use std::collections::BTreeSet;
 
-use gabion::rule::{Matching, Mode, Rule};
+use gabion_rule::{Matching, Mode, Rule};
 
 use super::bypass::LIMITS;
 use super::levels::{Level, described};

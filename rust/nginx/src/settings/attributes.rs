@@ -7,9 +7,9 @@
 //! `Settings::apply` calls this file, which only parses and stores the directives. `catalog` later
 //! connects them to the rules.
 
-use gabion::rule::limits::MAX_FLAGS;
-use gabion::rule::policy::FlagSpec;
-use gabion::rule::{Place, Share};
+use gabion_rule::limits::MAX_FLAGS;
+use gabion_rule::policy::FlagSpec;
+use gabion_rule::{Place, Share};
 
 use super::{Bind, Settings};
 use crate::error::ConfError;

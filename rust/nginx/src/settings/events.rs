@@ -8,8 +8,8 @@
 
 use std::path::PathBuf;
 
-use gabion::rule::attributes::Attributes;
-use gabion::rule::receiver::Receiver;
+use gabion_rule::attributes::Attributes;
+use gabion_rule::receiver::Receiver;
 
 use super::Settings;
 use crate::error::ConfError;

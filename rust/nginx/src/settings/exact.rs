@@ -16,9 +16,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use gabion::exact::{Timeout, holds_grants, names};
-use gabion::rule::RuleTable;
-use gabion::table::in_flight::SlotTable;
 use gabion_admin::queues::names as queue_names;
+use gabion_rule::RuleTable;
+use gabion_table::in_flight::SlotTable;
 
 use super::Settings;
 use super::values::duration;

@@ -5,8 +5,8 @@
 //! `gossip::peers` calls `Kubernetes::wanted` whenever a worker starts gossiping, and the library
 //! does the watching.
 
-use gabion::discovery::kubernetes::{GossipPort, Place, Watched, namespace};
-use gabion::node::limits::MAX_PEERS;
+use gabion_discovery::kubernetes::{GossipPort, Place, Watched, namespace};
+use gabion_node::limits::MAX_PEERS;
 
 use super::Settings;
 use super::values::{add, one, words};

@@ -7,8 +7,8 @@
 use std::fmt::Display;
 use std::net::SocketAddr;
 
-use gabion::discovery::PeerAddress;
-use gabion::rule::{parse_duration_ns, parse_size_bytes};
+use gabion_discovery::PeerAddress;
+use gabion_rule::{parse_duration_ns, parse_size_bytes};
 
 use crate::error::ConfError;
 

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion::rule::Place;
+use gabion_rule::Place;
 
 use super::values::size_of;
 use super::{Settings, ZoneWords};

@@ -13,8 +13,8 @@
 
 use std::cell::RefCell;
 
-use gabion::table::in_flight::{Slot, Want};
-use gabion::table::{Mem as _, RawMem};
+use gabion_table::in_flight::{Slot, Want};
+use gabion_table::{Mem as _, RawMem};
 
 /// Records in a chunk. Within its own chunks, a worker finds a free record without contention.
 const CHUNK: u32 = 32;

@@ -6,8 +6,8 @@
 //! power of two. The time of the last match is one word in each slot. The request path writes that
 //! word only when the second has changed, and a status report takes the latest of all slots.
 
-use gabion::pipeline::activity::LAST_MATCH;
-use gabion::table::Mem;
+use gabion_pipeline::activity::LAST_MATCH;
+use gabion_table::Mem;
 
 use super::Zone;
 
@@ -34,7 +34,7 @@ impl<M: Mem> Zone<M> {
     pub(crate) fn count_admitted(
         &self,
         slot: usize,
-        finding: gabion::pipeline::Finding<'_>,
+        finding: gabion_pipeline::Finding<'_>,
         now_s: u64,
     ) {
         let rule = usize::from(finding.check.index);
@@ -75,7 +75,7 @@ impl<M: Mem> Zone<M> {
     /// that slot.
     #[cfg(feature = "ngx-module")]
     pub(crate) fn absent_at(&self, slot: usize, rule: usize) -> u64 {
-        use gabion::stats::Counter;
+        use gabion_pipeline::stats::Counter;
         let line = self.layout.stats(slot & (self.layout.slots - 1), rule);
         if rule < self.layout.rules {
             self.head.load(line + Counter::Absent as usize)

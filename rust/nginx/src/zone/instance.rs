@@ -20,7 +20,7 @@
 #![cfg_attr(not(feature = "ngx-module"), allow(dead_code))] // only nginx maps that zone
 
 use gabion::exact::Waited;
-use gabion::table::Mem;
+use gabion_table::Mem;
 
 use super::{
     AT_INCARNATION, AT_LEADER_PID, AT_LEASE, AT_READY, AT_SESSION, AT_TAKEOVERS, HEADER_WORDS, Zone,

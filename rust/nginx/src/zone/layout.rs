@@ -9,8 +9,8 @@
 //! generation and flag settings. Memory from earlier releases must stay readable, so an existing
 //! zone's layout is read from its header.
 
-use gabion::stats::Counter;
-use gabion::table::Mem;
+use gabion_pipeline::stats::Counter;
+use gabion_table::Mem;
 
 use super::{AT_HAS_DELAYS, AT_SLOTS, FLAGS_OF_RULE, HEADER_WORDS};
 use crate::limits::{BOARD_BYTES_MAX, BOARD_BYTES_MIN, STAT_SLOTS};

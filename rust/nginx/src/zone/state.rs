@@ -7,7 +7,7 @@
 //! The board has a fixed share of the zone. A status that outgrows it, with many peers or rules, is
 //! abridged there and published in full in the annex, a separate zone sized to fit.
 
-use gabion::table::Mem;
+use gabion_table::Mem;
 use serde_json::Value;
 
 use super::Zone;

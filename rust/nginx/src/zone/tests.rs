@@ -1,9 +1,9 @@
 //! Tests of zones.
 
 use super::*;
-use gabion::admit::Plan;
-use gabion::rule::{Algorithm, CounterIdentity, Sliding};
-use gabion::table::{RawMem, SubSpec};
+use gabion_admit::Plan;
+use gabion_rule::{Algorithm, CounterIdentity, Sliding};
+use gabion_table::{RawMem, SubSpec};
 
 const KEPT: Kept = Kept {
     incarnation: 11,
@@ -161,10 +161,10 @@ fn statistics_of_many_rules_are_compact_and_do_not_overlap() {
 fn evictions_are_reported_once_and_at_most_every_ten_seconds() {
     let (_, zone) = zone();
     let flood = |keys: std::ops::Range<u64>| {
-        let hasher = gabion::rule::KeyHasher::new([1; 16]);
+        let hasher = gabion_rule::KeyHasher::new([1; 16]);
         for n in keys.flat_map(|n| [n, n]) {
             let key = hasher.key(&CounterIdentity([1; 16]), &[(b"k", &n.to_le_bytes())], 0);
-            let charge = gabion::table::Charge::new(0, key, 1, gabion::rule::Mode::Enforce, 0);
+            let charge = gabion_table::Charge::new(0, key, 1, gabion_rule::Mode::Enforce, 0);
             zone.table.decide(&mut [charge], 1_700_000_000_000_000_000);
         }
     };

@@ -1,7 +1,7 @@
 //! Bans and exemptions of clients, and keys that hold a client's address in another form.
 #![allow(clippy::unwrap_used)] // a test fails by panicking
 
-use gabion::sampling::EVERY_DEFAULT;
+use gabion_observe::sampling::EVERY_DEFAULT;
 
 use crate::http::{Connection, Response};
 use crate::server::{Folder, Nginx};

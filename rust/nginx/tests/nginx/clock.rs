@@ -58,7 +58,7 @@ impl Frozen {
         // Ahead of the real clock, which the module reads outside of requests.
         let (folder, now_ns) = (
             Folder::new(),
-            gabion::driver::monotonic_ns() + 600 * SECOND_NS,
+            gabion_driver::monotonic_ns() + 600 * SECOND_NS,
         );
         let link = set_time(&folder, now_ns).display().to_string();
         let shim = library(&folder, "clock", &SHIM.replace("LINK", &link));

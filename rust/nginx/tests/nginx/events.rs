@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use gabion_testkit::internal::{Webhook, retry_after_stall};
 use gabion_testkit::member::peers_up;
+use gabion_testkit::{Webhook, retry_after_stall};
 
 use crate::http::Connection;
 use crate::peer::Gabiond;

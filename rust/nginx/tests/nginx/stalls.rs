@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-use gabion_testkit::internal::retry_after_stall;
+use gabion_testkit::retry_after_stall;
 use gabion_testkit::wait::{PATIENCE, poll};
 
 use crate::server::Nginx;

@@ -102,7 +102,7 @@ fn a_session_from_a_banned_network_is_closed() {
 
 #[test]
 fn a_session_s_bytes_reach_a_threshold_at_the_receiver_that_http_names() {
-    let webhook = gabion_testkit::internal::Webhook::start();
+    let webhook = gabion_testkit::Webhook::start();
     let port = tcp_port();
     let _proxy = Proxy::start(&format!(
         "stream {{ gabion_limit_zone zone=z:1m;

@@ -25,7 +25,7 @@
 
 use std::collections::VecDeque;
 
-use gabion_wire::internal::Piece;
+use gabion_wire::Piece;
 
 use crate::limits::{MS, SECOND, Tunables};
 use crate::membership::link::Link;

@@ -106,7 +106,7 @@ pub(crate) struct Exchange {
     pub(super) received: Option<Status>,
     pub(super) received_seq: u64,
     /// The digests of the peer's lookups, which came with that status.
-    pub(crate) lookups: Vec<gabion_wire::internal::LookupDigest>,
+    pub(crate) lookups: Vec<gabion_wire::LookupDigest>,
 }
 
 impl Exchange {

@@ -17,8 +17,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use gabion_wire::internal::LookupDigest;
-use gabion_wire::{LimitEntry, Status};
+use gabion_wire::{LimitEntry, LookupDigest, Status};
 
 use crate::api::{LimiterSpec, Note};
 use crate::context::Context;

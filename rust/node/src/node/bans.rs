@@ -24,14 +24,12 @@
 use gabion_rule::Key;
 use gabion_rule::denied::{Dated, Denials, RECENT_MS, Scope};
 use gabion_rule::manual::Manual;
-use gabion_wire::internal::ManualEntry;
-use gabion_wire::origin_weight;
+use gabion_wire::{ManualEntry, origin_weight};
 
 use crate::denials::{ban_of, ban_tombstone};
 use crate::limits::{MAX_DENIED_KEYS, MS};
 use crate::node::Node;
 
-#[doc(hidden)]
 impl Node {
     /// Replicates a key's ban, or its lifting.
     pub fn publish_ban(&mut self, subject: (Scope, Key), ban: Dated) {
@@ -93,18 +91,12 @@ impl Node {
 impl Node {
     /// Replicates a manual ban or exemption that was given at this member. Its register is kept
     /// until its end, and for at least ten minutes, so that a lifting has time to spread.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn publish_manual(&mut self, manual: Manual) {
         let until_ms = manual.term.until_ms().max(manual.term.at_ms() + RECENT_MS);
         self.merge_manual(vec![ManualEntry { manual, until_ms }]);
     }
 
     /// Merges manual bans and exemptions, such as those of a state file.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn merge_manual(&mut self, entries: Vec<ManualEntry>) {
         let now_ms = self.cx.now.cluster_ns / MS;
         for entry in entries {
@@ -114,9 +106,6 @@ impl Node {
     }
 
     /// The manual bans and exemptions that arrived after a value of [`Node::orders_head`].
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn manual_since(&self, position: u64) -> impl Iterator<Item = &ManualEntry> {
         self.registers.manual_after(position)
     }

@@ -18,8 +18,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
 use gabion_rule::{Key, RuleIdx};
-use gabion_wire::internal::RELEASE_WITH_TENANTS;
-use gabion_wire::{Message, Origin, Segment, origin_weight};
+use gabion_wire::{Message, Origin, RELEASE_WITH_TENANTS, Segment, origin_weight};
 
 use crate::api::Now;
 use crate::channel::{Channel, Env};
@@ -75,7 +74,6 @@ impl Channels {
     }
 }
 
-#[doc(hidden)]
 impl Node {
     /// This member's id among the owners. It changes with the incarnation.
     pub fn member_id(&self) -> u64 {
@@ -367,7 +365,6 @@ impl Node {
     ///
     /// The *roster* has the owners that this member knows of, and is *agreed* if all peers have
     /// announced the same owners. A rule gets the first reason that applies.
-    #[doc(hidden)]
     pub fn exact_status(&self, ownership: &Ownership, now: Now) -> ExactStatus {
         let roster = ownership.roster();
         let is_cut_off = self.may_be_partitioned(now);

@@ -104,9 +104,6 @@ impl Node {
 
     /// The register log position of the latest reset, flag change, ban or exemption. Unlike
     /// [`Node::orders_head`], it ignores bookkeeping such as customers' names and retirements.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn commands_head(&self) -> u64 {
         self.registers.head_of_commands()
     }
@@ -218,13 +215,11 @@ impl Node {
 
     /// The keys for which a peer or a file had a higher count of this member's own hits than the
     /// node did, since the last call. Their rows may lack those hits. spec: pmp-12
-    #[doc(hidden)]
     pub fn take_returned_keys(&mut self) -> Vec<(RuleIdx, Key)> {
         self.cx.outbox.take_returned()
     }
 
     /// The cluster time of a key's latest reset, in milliseconds.
-    #[doc(hidden)]
     pub fn last_reset_ms(&self, limiter: RuleIdx, key: Key) -> Option<u64> {
         // A token bucket's resets are stored under the wire name of its time slots. `series` is a
         // sample slot, whose epoch selects that name. For a window, any epoch gives its name.
@@ -238,9 +233,6 @@ impl Node {
     /// The cluster time in milliseconds of a key's latest reset under any limiter, among those that
     /// had arrived at a value of [`Node::orders_head`]. The pump uses it to lift a ban that began
     /// after a reset of which this member had yet to learn. spec: ban-10
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn reset_ms_at(&self, key: Key, position: u64) -> Option<u64> {
         let resets = self.registers.tombstones().resets_of(key);
         let arrived = resets.filter(|(_, pos)| *pos <= position);

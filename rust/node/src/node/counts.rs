@@ -473,7 +473,6 @@ impl Node {
     }
 
     /// The counters of the next `count` totals that will be polled. Prefetches their cells.
-    #[doc(hidden)]
     pub fn next_totals(&self, count: usize) -> impl Iterator<Item = (RuleIdx, Key)> + '_ {
         let cells = &self.cx.cells;
         cells.prefetch_counts(self.cx.outbox.next_totals().take(count));
@@ -484,15 +483,11 @@ impl Node {
     }
 
     /// A hint that the recent counts of these keys are about to be read.
-    #[doc(hidden)]
     pub fn prefetch(&self, limiter: RuleIdx, keys: &[Key]) {
         self.prefetch_newest(limiter, keys, Slot::LIVE as usize);
     }
 
     /// Like [`Node::prefetch`], for the given number of newest epochs.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn prefetch_newest(&self, limiter: RuleIdx, keys: &[Key], epochs: usize) {
         let newest = self.cx.cells.shelves_of(limiter).rev();
         for (_, shelf) in newest.take(epochs) {

@@ -11,7 +11,7 @@
 use std::ops::RangeInclusive;
 
 use gabion_rule::{Key, flag_name};
-use gabion_wire::internal::FormerKey;
+use gabion_wire::FormerKey;
 
 use crate::limits::SECOND;
 use crate::node::Node;

@@ -13,8 +13,7 @@
 //! A *link* is the state for one peer address. Envelopes travel as *parcels*, single messages that
 //! go out in a link's next frame. `touch` updates a link's deadline, so that it sends them at once.
 
-use gabion_wire::internal::{Envelope, Parcel, Piece, RELEASE_WITH_DETOURS};
-use gabion_wire::peek_header;
+use gabion_wire::{Envelope, Parcel, Piece, RELEASE_WITH_DETOURS, peek_header};
 
 use crate::membership::address::address_hash;
 use crate::membership::link::Link;

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use gabion_admit::period::Priority;
 use gabion_rule::limits::MAX_WINDOW_NS;
 use gabion_rule::{Key, RuleIdx};
-use gabion_wire::internal::{FormerKey, RELEASE_WITH_PERIODS};
+use gabion_wire::{FormerKey, RELEASE_WITH_PERIODS};
 
 use crate::api::{Count, Input, Now};
 use crate::limits::SECOND;
@@ -49,7 +49,7 @@ pub const LOSS_MARK: Key = Key {
 
 /// Whether a member has a peer's counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum SourceStanding {
     /// It has all that the peer had published by its last frame.
     Current,
     /// Like `Current`, but the peer's release does not publish what it counts at the very end of a
@@ -73,7 +73,7 @@ pub struct Source {
     /// Its node id, once verified.
     pub node: Option<u64>,
     /// Whether this member has its counts.
-    pub standing: Standing,
+    pub standing: SourceStanding,
     /// The release number in its status; 0 without one.
     pub release: u8,
     /// Whether discovery lists it.
@@ -123,25 +123,16 @@ fn presence_in(register: &FormerKey) -> Option<Presence> {
 
 impl Node {
     /// Sets which counts a full store keeps.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_priority(&mut self, limiter: RuleIdx, priority: Priority) {
         self.cx.cells.set_priority(limiter, priority);
     }
 
     /// The next limiter and epoch that has lost counts for lack of capacity.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn take_lost_epoch(&mut self) -> Option<(RuleIdx, u64)> {
         self.cx.cells.take_lost_epoch()
     }
 
     /// Counts the [`LOSS_MARK`] in an epoch.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn mark_loss(&mut self, limiter: RuleIdx, epoch: u64, now: Now) {
         if usize::from(limiter) >= self.cx.limiters.len() {
             return;
@@ -170,9 +161,6 @@ impl Node {
     }
 
     /// Every peer, with whether this member has its counts.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn sources(&self, now: Now) -> impl Iterator<Item = Source> + '_ {
         let links = self.membership.links().primary();
         links.map(move |link| Source {
@@ -186,36 +174,30 @@ impl Node {
         })
     }
 
-    fn standing_of(&self, link: &Link, now: Now) -> Standing {
+    fn standing_of(&self, link: &Link, now: Now) -> SourceStanding {
         let is_away = !link.is_up() || link.is_silent(now.mono_ns, &self.cx.t);
         if is_away && self.presence_at(link).has_stopped {
-            Standing::Stopped
+            SourceStanding::Stopped
         } else if is_away {
-            Standing::Unreachable
+            SourceStanding::Unreachable
         } else if self.membership.has_other_secret(link) {
-            Standing::OtherSecret
+            SourceStanding::OtherSecret
         } else if !link.is_caught_up() || self.replication.is_catching_up() {
-            Standing::CatchingUp
+            SourceStanding::CatchingUp
         } else if link.release().unwrap_or(0) < RELEASE_WITH_PERIODS {
-            Standing::EarlierRelease
+            SourceStanding::EarlierRelease
         } else {
-            Standing::Current
+            SourceStanding::Current
         }
     }
 
     /// Sets the store from which customers' names are sent. Returns whether it is the first store,
     /// in which case the caller must publish the names that it already has.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_name_source(&mut self, source: Arc<dyn NameSource>) -> bool {
         self.registers.names.source.replace(source).is_none()
     }
 
     /// Sends the names at these indexes of the store to every peer.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn publish_names(&mut self, places: &[u32]) {
         if !places.is_empty() {
             self.registers.log_names(places);
@@ -225,25 +207,16 @@ impl Node {
 
     /// Keeps names from a state file, in their *sealed* (encrypted) wire form, for
     /// [`Node::take_names`].
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn load_names(&mut self, sealed: Vec<Vec<u8>>) {
         self.registers.names.waiting.extend(sealed);
     }
 
     /// The sealed names that have arrived since the last call.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn take_names(&mut self) -> Vec<Vec<u8>> {
         self.registers.names.take()
     }
 
     /// What a state file must keep: the sealed names that nobody has taken, and the store.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn names_to_save(&self) -> (Vec<Vec<u8>>, Option<Arc<dyn NameSource>>) {
         let names = &self.registers.names;
         (names.waiting.clone(), names.source.clone())
@@ -251,9 +224,6 @@ impl Node {
 
     /// Merges former keys that this member has found or saved. Their expiry is not checked against
     /// the clock, because the node may not know the time yet.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn merge_former_keys(&mut self, entries: Vec<FormerKey>) {
         let now_s = self.cx.now.cluster_ns / SECOND;
         for entry in entries {
@@ -268,33 +238,21 @@ impl Node {
     }
 
     /// The former key with this id.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn former_key(&self, id: Key) -> Option<&FormerKey> {
         self.registers.former().get(id)
     }
 
     /// All former keys.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn former_keys(&self) -> impl Iterator<Item = &FormerKey> {
         self.registers.former().all()
     }
 
     /// A number that rises when a former key is added or replaced.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn former_keys_revision(&self) -> u64 {
         self.registers.former().revision
     }
 
     /// How often there was no space for a former key.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn former_key_refusals(&self) -> u64 {
         self.registers.former().refusals
     }
@@ -307,9 +265,6 @@ impl Node {
     }
 
     /// As [`Node::hand_over`], for a member that will count no more hits.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn hand_over_for_good(&mut self, now: Now) {
         self.hand_over(now);
         // A member that forwards sends its counts to a few random peers only. No ack then shows
@@ -324,9 +279,6 @@ impl Node {
 
     /// Announces the stop if [`Node::hand_over_for_good`] has reached every peer that is up. Keep
     /// driving the node until [`Node::has_handed_over`] again.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn announce_stop(&mut self) {
         let Stop::HandingOver { lagging } = &self.stop else {
             return;
@@ -365,9 +317,6 @@ impl Node {
     }
 
     /// Writes the stops and returns of listed peers into their registers. Call it regularly.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn share_stops(&mut self) {
         let renew_before_s = self.cx.now.cluster_ns / SECOND + KEPT_S / 2;
         let mut changed = Vec::new();

@@ -18,8 +18,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
-use gabion_wire::internal::{Envelope, LeaseRole, Parcel, Surveying};
-use gabion_wire::origin_weight;
+use gabion_wire::{Envelope, LeaseRole, Parcel, Surveying, origin_weight};
 
 use crate::LimiterSpec;
 use crate::frame::Plan;
@@ -165,9 +164,6 @@ pub trait CarriesSurveys {
 
 impl Node {
     /// Starts taking parcels, and tells the peers this member's role.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn open_for_parcels(&mut self, role: LeaseRole) {
         let old = self.parcels.role.replace(role);
         // Until now, the status has said that this member has no leases.
@@ -177,9 +173,6 @@ impl Node {
     }
 
     /// The peers that parcels can be sent to. Scans every link.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn parcel_peers(&self) -> Vec<Peer> {
         self.reachable_links()
             .filter_map(|link| {
@@ -195,9 +188,6 @@ impl Node {
     }
 
     /// Queues a parcel, unless the member's link is down or busy.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn send_parcel(&mut self, member: u64, parcel: &Parcel) {
         // `link_to` is a quick lookup, but knows only the peers with exact rules or slots.
         let known = self.link_to(member).filter(|link| link.is_up());
@@ -218,9 +208,6 @@ impl Node {
 
     /// Whether a peer is known to lack the limiter with this wire name. False until the peer's list
     /// of limiters has arrived.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn lacks_limiter(&self, member: u64, name: u64) -> bool {
         let (Some(link), Some(limiter)) = (self.link_to(member), self.limiter_named(name)) else {
             return false;
@@ -230,9 +217,6 @@ impl Node {
     }
 
     /// Whether a peer has other settings for one of this member's limiters.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn differs_in_limiter(&self, member: u64, name: u64) -> bool {
         let (Some(link), Some(limiter)) = (self.link_to(member), self.limiter_named(name)) else {
             return false;
@@ -242,9 +226,6 @@ impl Node {
     }
 
     /// The next thing that a peer has said.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn next_arrival(&mut self) -> Option<Arrival> {
         self.parcels.arrivals.pop_front()
     }

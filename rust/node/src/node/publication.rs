@@ -26,7 +26,6 @@ impl Node {
     }
 
     /// Whether any row waits for the next send round.
-    #[doc(hidden)]
     pub fn has_urgent_rows(&self) -> bool {
         self.replication.has_urgent_rows()
     }
@@ -39,9 +38,6 @@ impl Node {
 
     /// Like [`Node::publish_all`], but leaves the deferred rows, which could hold up what is sent
     /// next.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn publish_undeferred(&mut self) {
         self.replication
             .publish_undeferred(&mut self.forwarding, &mut self.cx);
@@ -49,9 +45,6 @@ impl Node {
 
     /// Lets the rows of the limiters with these digests (hashes of their settings) wait for up to
     /// 1.75 s, so that more hits share an update. spec: rep-27
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_deferrable(&mut self, digests: &BTreeSet<u64>) {
         self.replication.deferred.allow(digests);
     }
@@ -60,10 +53,7 @@ impl Node {
     ///
     /// A late hit only lets a client pass, but a late refund denies a client that is within its
     /// limit. Refunds are therefore always urgent.
-    ///
-    /// Unstable.
     // defines: bud-9
-    #[doc(hidden)]
     pub fn hurry_refund(&mut self, limiter: RuleIdx, key: Key, epoch: u64) {
         let cells = &self.cx.cells;
         let Some(shelf) = cells.shelf_at(limiter, epoch) else {
@@ -93,10 +83,7 @@ impl Node {
     /// direct-mapped cache of 16,384 keys. A key that is not in the cache gets the rule's smallest
     /// limit, and so is published too early rather than too late. The reported bound on
     /// over-admission uses the largest limit that this member has seen.
-    ///
-    /// Unstable.
     // defines: rep-26
-    #[doc(hidden)]
     pub fn set_key_limit(&mut self, limiter: RuleIdx, key: Key, limit: Option<u32>) {
         self.cx.key_limits.set(limiter, key, limit);
     }
@@ -104,9 +91,6 @@ impl Node {
     /// Each limiter's wire name, with the largest limit that any of its keys has had. The limiter's
     /// reported bound is computed for that limit. Only limiters with a key above their own limit
     /// are listed.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn largest_limits(&self) -> impl Iterator<Item = (u64, u32)> + '_ {
         let limiters = self.cx.limiters.iter().zip(0..=RuleIdx::MAX);
         limiters.filter_map(|(spec, limiter)| {

@@ -20,11 +20,9 @@
 
 use std::net::SocketAddr;
 
-use gabion_wire::internal::{
-    LookupDigest, Parcel, read_former, read_lookups, read_manual, read_names, read_parcels,
-};
 use gabion_wire::{
-    Ack, Frame, Header, Origin, Section, Status, WireError, origin_weight, peek_header,
+    Ack, Frame, Header, LookupDigest, Origin, Parcel, Section, Status, WireError, origin_weight,
+    peek_header, read_former, read_lookups, read_manual, read_names, read_parcels,
 };
 
 use crate::api::Note;

@@ -42,9 +42,6 @@ pub struct Settings {
 
 impl Node {
     /// Adopts `settings`, and returns the new index of each old limiter.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn reload(&mut self, settings: Settings, now: Now) -> Renumbering {
         self.advance_to(now);
         let mut limiters = Limiters::new(settings.limiters);
@@ -77,9 +74,6 @@ impl Node {
 
     /// Queues the peers' total of every key of a limiter as an effect again, so that the caller can
     /// rewrite them in its counter table.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn report_totals(&mut self, limiter: RuleIdx) {
         for (_, shelf) in Vec::from_iter(self.cx.cells.shelves_of(limiter)) {
             for id in self.cx.cells.ids_on(shelf) {

@@ -11,7 +11,7 @@
 
 use std::net::SocketAddr;
 
-use gabion_wire::internal::{LookupDigest, RELEASE_WITH_ALLOWLIST};
+use gabion_wire::{LookupDigest, RELEASE_WITH_ALLOWLIST};
 
 use crate::api::{Now, PeerView};
 use crate::bound::{Bounds, Estimate};
@@ -203,9 +203,6 @@ impl Node {
 
     /// Sets the digests of this member's lookups, the operator's lists that rules consult. They are
     /// sent with its status, so that members can report lookups that differ. spec: lkp-7
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_lookups(&mut self, digests: Vec<LookupDigest>) {
         if self.lookups != digests {
             self.lookups = digests;
@@ -214,9 +211,6 @@ impl Node {
     }
 
     /// The digests of the lookups of the peers that are up.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn lookups_of_peers(&self) -> impl Iterator<Item = (SocketAddr, LookupDigest)> + '_ {
         self.membership.links().live().flat_map(|link| {
             let digests = link.status().lookups.iter();
@@ -227,9 +221,6 @@ impl Node {
     /// Whether a member of release 0.2 or before was heard in the last ten minutes. Such a member
     /// counts a client with an override (a limit of its own) under another key, which is then used
     /// here too. spec: rule-37
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn has_earlier_peer(&self) -> bool {
         let since_ns = self.cx.now.mono_ns.saturating_sub(EARLIER_PEER_MEMORY_NS);
         let links = self.membership.links().iter();

@@ -336,18 +336,12 @@ impl Node {
 
     /// Whether the caller has taken all that the node has for its counter table, so that the gossip
     /// thread (the *driver*) may sleep until the next request. spec: pmp-18
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn is_drained(&self) -> bool {
         self.cx.outbox.is_empty()
     }
 
     /// Notes that the driver is not needed before this monotonic time, so its absence is no
     /// *stall*, a pause that would raise the reported bound on over-admission.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn rested_until(&mut self, mono_ns: u64) {
         self.stalls.rested_until_ns = mono_ns;
     }

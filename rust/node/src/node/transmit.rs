@@ -22,8 +22,7 @@
 
 use std::net::SocketAddr;
 
-use gabion_wire::Status;
-use gabion_wire::internal::{LeaseRole, LookupDigest, RELEASE};
+use gabion_wire::{LeaseRole, LookupDigest, RELEASE, Status};
 
 use crate::api::Now;
 use crate::frame::Plan;

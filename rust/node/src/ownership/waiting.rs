@@ -31,9 +31,6 @@ pub struct Waiter {
 impl Ownership {
     /// As [`Ownership::ask`], for a request that waits in its rules' queues instead of being
     /// denied.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn enqueue(&mut self, waiter: &Waiter, books: &mut dyn Books, times: Times) {
         self.with_queues(books, times, |queuer| {
             let ticket = waiter.ticket;
@@ -43,26 +40,17 @@ impl Ownership {
 
     /// Returns all waiters to their adapter without a decision. The adapter selects their rules
     /// again, as it must after a reload, and queues them anew.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn recall(&mut self, books: &mut dyn Books, times: Times) {
         self.with_queues(books, times, |queuer| queuer.recall());
     }
 
     /// Makes every wait time out by this monotonic time, because the member is stopping.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn close_queues(&mut self, mono_ns: u64) {
         self.queues.close(mono_ns);
     }
 
     /// Whether the driver may sleep, because only a message, a change of a slot or a deadline can
     /// give the protocol work.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn may_rest(&self) -> bool {
         self.asker.awaits_only_turns() && self.ledger.is_asleep()
     }

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use gabion_rule::Key;
-use gabion_wire::internal::FormerKey;
+use gabion_wire::FormerKey;
 
 use super::{Merged, Name, Registers};
 use crate::limits::{MAX_EXPORT_NOTES, MAX_FORMER_KEYS};

@@ -19,7 +19,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_rule::manual::{self, Manual};
-use gabion_wire::internal::ManualEntry;
+use gabion_wire::ManualEntry;
 
 use super::{Merged, Name, Registers};
 use crate::limits::MAX_MANUAL;

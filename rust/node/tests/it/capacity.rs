@@ -3,8 +3,7 @@
 use crate::net::{MS, Net, SECOND, config, hour, key, load, minute};
 use gabion_admit::period::Priority;
 use gabion_node::{Count, Fanout, LimiterSpec, Note, OrderError, Tunables};
-use gabion_wire::Origin;
-use gabion_wire::internal::FormerKey;
+use gabion_wire::{FormerKey, Origin};
 
 fn rules(count: u64) -> Vec<LimiterSpec> {
     (1..=count)

@@ -1,10 +1,8 @@
 //! Links with channels, whose frames go through a third member when the direct path fails.
 //! spec: link-21
 
-use gabion_node::internal::Arrival;
-use gabion_node::{Config, Input, Note};
-use gabion_wire::decode;
-use gabion_wire::internal::{Answer, LeaseRole, Parcel, read_parcels};
+use gabion_node::{Arrival, Config, Input, Note};
+use gabion_wire::{Answer, LeaseRole, Parcel, decode, read_parcels};
 
 use crate::net::{MS, Net, SECOND, addr, config, hour, key, keys, load};
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use gabion_node::internal::NameSource;
+use gabion_node::NameSource;
 use gabion_rule::Key;
-use gabion_wire::internal::FormerKey;
+use gabion_wire::FormerKey;
 
 use crate::net::{Net, SECOND, hour};
 use crate::rollout::until;

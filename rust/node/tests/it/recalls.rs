@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use gabion_admit::exact::{Claim, Counter, Ending, Hold, Timeout};
 use gabion_admit::queue::{Place, Queueing, mark_id};
 use gabion_admit::{Reading, Verdict};
-use gabion_node::internal::Waiter;
+use gabion_node::Waiter;
 use gabion_node::ownership::{Books, Ownership, Settled, Times};
 use gabion_rule::queue::{Queue, Tenant};
 

@@ -1,7 +1,7 @@
 //! Which members that are listed and down an export misses. spec: use-15
 
 use gabion_node::Input;
-use gabion_node::internal::Standing::{self, Current, Stopped, Unreachable};
+use gabion_node::SourceStanding::{self, Current, Stopped, Unreachable};
 
 use crate::net::{MS, Net, SECOND, addr, config, hour, key, keys, load};
 use crate::rollout::until;
@@ -42,7 +42,7 @@ fn stop(net: &mut Net, member: usize) {
 }
 
 /// What `member` knows of the counts of member 0.
-fn standing(net: &Net, member: usize) -> Standing {
+fn standing(net: &Net, member: usize) -> SourceStanding {
     let mut sources = net.members[member].node.sources(net.clock(member));
     let first = sources.find(|source| source.addr == addr(0));
     first.unwrap().standing

@@ -14,10 +14,10 @@
 
 use std::collections::BTreeSet;
 
-use gabion_driver::internal::KnownKeys;
+use gabion_driver::KnownKeys;
 use gabion_node::Node;
 use gabion_rule::{CounterIdentity, Key, KeyHasher, flag_name};
-use gabion_wire::internal::FormerKey;
+use gabion_wire::FormerKey;
 
 use super::names::Entry;
 use super::pairs::ARRIVALS;

@@ -19,7 +19,7 @@
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use gabion_driver::internal::{Billing, Circumstances, KnownKeys};
+use gabion_driver::{Billing, Circumstances, KnownKeys};
 use gabion_node::Node;
 use gabion_rule::lists::list_of;
 use gabion_rule::{KeyHasher, RuleTable};

@@ -9,10 +9,10 @@
 //! The greater pair wins a merge, so members agree whatever the order of their updates. A time of
 //! which the earliest must win is therefore stored inverted.
 
+pub(super) use gabion_node::LAPSES;
 use gabion_node::Node;
-pub(super) use gabion_node::internal::LAPSES;
 use gabion_rule::Key;
-use gabion_wire::internal::FormerKey;
+use gabion_wire::FormerKey;
 
 /// A *lookup* is a list of customers, and a former key's register has the hash of its name. In
 /// place of that hash, these constants say what kind of register it is. This kind records that one

@@ -14,7 +14,7 @@
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use gabion_driver::internal::NameSource;
+use gabion_node::NameSource;
 use gabion_rule::{CounterIdentity, Key, KeyHasher, secret};
 
 use super::store::{Id, Name, Names, Stamp};

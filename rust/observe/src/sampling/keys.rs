@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use gabion_rule::{CounterIdentity, Key};
 use gabion_table::{Mem, RawMem};
-use gabion_wire::internal::Question;
+use gabion_wire::Question;
 
 use super::text::{TEXT_BYTES, Text};
 use crate::words::{store_bytes, text_of};
@@ -94,9 +94,6 @@ pub struct KeyUse {
 }
 
 /// A key of any sketch.
-///
-/// Unstable.
-#[doc(hidden)]
 pub struct Busy {
     /// The short form of its rule's counter identity.
     pub counters: u64,
@@ -149,9 +146,6 @@ impl KeySketches {
     }
 
     /// Another handle to the same sketches.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn share(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
@@ -311,9 +305,6 @@ impl KeySketches {
     ///
     /// The question names one rule or all, and caps the keys of each rule and their total.
     /// `skipped` has the short identities of the rules to leave out.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn busiest(&self, question: &Question, skipped: &BTreeSet<u64>, now_ns: u64) -> Vec<Busy> {
         let mut all = Vec::new();
         for sketch in 0..KEY_RULES {

@@ -27,9 +27,6 @@ pub struct Formatter {
     hashed: Option<RandomState>,
     /// How much of a key is to be shown: all of it, all but its credentials, or only hashes. The
     /// formatter's own methods do not mask credentials, since their text is also what is stored.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub disclosure: Disclosure,
 }
 

@@ -94,9 +94,6 @@ impl Check {
 impl Batch {
     /// Whether the request has both a rule with `delay`, and a slot or a queue. Otherwise the order
     /// does not matter, and the adapter can skip `delay_first`.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn may_delay_first(&self, host: &impl Host) -> bool {
         let mut checks = self.checks.iter();
         checks.clone().any(|check| check.may_delay(host))

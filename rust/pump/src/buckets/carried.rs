@@ -27,8 +27,7 @@
 
 use std::collections::BTreeMap;
 
-use gabion_node::Slot;
-use gabion_node::internal::Renumbering;
+use gabion_node::{Renumbering, Slot};
 use gabion_rule::{Key, RuleIdx};
 
 use crate::replay::{Entry, Replay, is_of, sum_hits};

@@ -19,8 +19,7 @@ use gabion_admit::period::Priority;
 use gabion_admit::{Crowd, Verdict};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::denied::DeniedKeys;
-use gabion_table::internal::Loss;
-use gabion_table::{Announced, DirtyRow, Forget, Level, Mem, Publish, Renewal, Table};
+use gabion_table::{Announced, DirtyRow, Forget, Level, Loss, Mem, Publish, Renewal, Table};
 
 use super::Counters;
 
@@ -84,7 +83,6 @@ impl<M: Mem> Joined<M> {
     /// Until its gossip thread ends, it still reads single keys, for resets and exact grants, but
     /// it announces no hits of a token bucket.
     // defines: pmp-17
-    #[doc(hidden)]
     #[must_use]
     pub fn fenced(mut self, is_fenced: impl Fn(usize) -> bool + Send + Sync + 'static) -> Self {
         self.fence = Some(AssertUnwindSafe(Box::new(is_fenced)));

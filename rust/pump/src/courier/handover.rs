@@ -42,7 +42,7 @@ use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
 
 use gabion_rule::in_flight::{Report, Transfer};
-use gabion_wire::internal::{Answer, Parcel, Release};
+use gabion_wire::{Answer, Parcel, Release};
 
 use super::{Fate, MS, Round};
 

@@ -21,7 +21,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_wire::internal::{Answer, LeaseRole, Parcel, Release};
+use gabion_wire::{Answer, LeaseRole, Parcel, Release};
 
 use super::{MS, Round};
 

@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, VecDeque};
 use gabion_admit::exact::{Claim, Counter};
 use gabion_admit::queue::accrual_ns;
 use gabion_admit::{GcraPlan, Outcome, Verdict};
-use gabion_node::internal::Renumbering;
+use gabion_node::Renumbering;
 use gabion_node::ownership::{Books, Settled};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::Publish;

@@ -14,11 +14,9 @@
 //! the limit. A row *keeps* the live epochs, and in some fixed windows also the previous period,
 //! for usage exports.
 
-use gabion_node::internal::LOSS_MARK;
-use gabion_node::{Effect, Node, Slot};
+use gabion_node::{Effect, LOSS_MARK, Node, Slot};
 use gabion_rule::{Key, RuleIdx};
-use gabion_table::Publish;
-use gabion_table::internal::Loss;
+use gabion_table::{Loss, Publish};
 
 use super::{Pump, RulePlan, in_runs};
 use crate::buckets::Member;

@@ -27,8 +27,7 @@
 //!   those of a new limiter (spec: rel-3).
 // defines: rel-1, rel-2, rel-4, rel-5
 
-use gabion_node::internal::{Renumbering, Settings};
-use gabion_node::{LimiterSpec, Node, Now};
+use gabion_node::{LimiterSpec, Node, Now, Renumbering, Settings};
 use gabion_rule::RuleIdx;
 use gabion_table::SubSpec;
 use gabion_wire::KeyRing;
@@ -70,9 +69,6 @@ impl Pump {
     /// Hits are *announced* when the pump passes them to the node. The old table's last hits are
     /// announced before anything is renumbered. A rule counts as `changed` if it is new, or if its
     /// algorithm or parameters differ.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn reload<T: Counters + ?Sized>(
         &mut self,
         reload: Reload<'_, T>,
@@ -133,18 +129,12 @@ impl Pump {
     }
 
     /// Notes that every row has been copied.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn end_copy(&mut self) {
         self.is_copying = false;
     }
 
     /// Whether the pump has yet to pass over the rows of the last reload. Another reload should
     /// wait for that, or it would announce them all at once.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn is_rereading(&self) -> bool {
         self.has_read && !self.scrub.has_passed()
     }

@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use gabion_admit::{GcraPlan, Plan};
 use gabion_node::LimiterSpec;
-use gabion_pump::internal::Reload;
-use gabion_pump::{Grants, Tunables};
+use gabion_pump::{Grants, Reload, Tunables};
 use gabion_rule::{CounterIdentity, Mode, RuleIdx};
 use gabion_table::{Charge, RawMem, SubSpec, Table};
 

@@ -6,8 +6,7 @@ use gabion_admit::Plan;
 use gabion_node::{Config, Node, Tunables};
 use gabion_pump::Pump;
 use gabion_rule::{CounterIdentity, Mode, RuleIdx};
-use gabion_table::internal::Loss;
-use gabion_table::{Charge, SubSpec};
+use gabion_table::{Charge, Loss, SubSpec};
 
 use super::{HOUR, MS, Member, SECOND, START, key, limiter, node_tunables};
 
@@ -118,7 +117,7 @@ fn a_full_store_holds_the_mark_of_its_loss_for_its_peers() {
     let mut member = member(1, START);
     for keys in [0..1_200, 1_200..4_000] {
         call(&mut member, PLANS, keys);
-        let mark = gabion_node::internal::LOSS_MARK;
+        let mark = gabion_node::LOSS_MARK;
         assert_eq!(member.node.own_count(PLANS, mark, START / PERIOD), 1);
     }
 }

@@ -201,26 +201,17 @@ impl BoundAttributes {
     }
 
     /// The name of the first `client_address`, which says who a request's client is. spec: ban-18
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline]
     pub fn client_name(&self) -> Option<&str> {
         self.attributes.unscoped().client_name()
     }
 
     /// The attribute from which the first `client_address` reads its forwarded addresses.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn forwarded_name(&self) -> Option<&str> {
         self.attributes.unscoped().forwarded_name()
     }
 
     /// Whether any address in `network` is a trusted proxy of any `client_address`.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn trusts_any_of(&self, network: Network) -> bool {
         self.origins.iter().any(|origin| match &origin.declared {
             Origin::Client { trusted, .. } => {
@@ -235,10 +226,7 @@ impl BoundAttributes {
     ///
     /// An nginx worker that a reload has replaced cannot load the new policy, so the new workers
     /// pass it their entries for the requests that still wait in its queues.
-    ///
-    /// Unstable.
     // spec: que-8
-    #[doc(hidden)]
     pub fn supersede(&self, index: usize, entries: Arc<Snapshot>) {
         let Origins { declared, newer } = &self.origins[index];
         let (from, has_networks) = match declared {

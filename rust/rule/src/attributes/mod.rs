@@ -28,8 +28,6 @@ pub(crate) mod address;
 mod bound;
 mod client;
 mod derived;
-/// Unstable.
-#[doc(hidden)]
 pub mod given;
 pub(crate) mod glob;
 pub(crate) mod join;

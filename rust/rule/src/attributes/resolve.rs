@@ -42,9 +42,6 @@ pub trait Source<'r> {
 
     /// Like [`Source::raw`], but an empty value is absent. A source that never gives an empty value
     /// can override this to skip the check.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     fn found(&self, slot: u16) -> Found<'r> {
         match self.raw(slot) {
@@ -55,9 +52,6 @@ pub trait Source<'r> {
 
     /// The IPv4 address whose canonical text is this value of an attribute, if the adapter has the
     /// number. That saves parsing the text.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     fn ipv4_of(&self, _value: &[u8]) -> Option<Ipv4Addr> {
         None
@@ -65,15 +59,11 @@ pub trait Source<'r> {
 
     /// The attribute as the client sent it, if the adapter may have rewritten it, as nginx decodes
     /// and rewrites `$uri`. The normal form is computed from this text.
-    #[doc(hidden)]
     fn as_sent(&self, _slot: u16) -> Option<&'r [u8]> {
         None
     }
 
     /// False if the attributes come from an operator's query, whose lookups are not recorded.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     fn is_for_request(&self) -> bool {
         true
     }
@@ -170,9 +160,6 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
 
     /// Calls `f` with a new resolver. A resolver takes some kilobytes, which returning it from
     /// [`Resolver::new`] would copy.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn with<T>(bound: &'r BoundAttributes, source: &'r S, f: impl FnOnce(&Self) -> T) -> T {
         let mut resolver = Self::without_cells(bound, source);
@@ -229,9 +216,6 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
 
     /// The address that the first `client_address` gives. It is *whole*: not cut to the prefix by
     /// which clients are counted. spec: ban-18
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn client_address(&self) -> Option<IpAddr> {
         self.client_address_in(self.bound.attributes().unscoped())
     }
@@ -240,9 +224,6 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
     ///
     /// A member can run several policies, and a *scope* has the attributes that one of them can
     /// see.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline]
     pub fn client_address_in(&self, scope: Scope<'_>) -> Option<IpAddr> {
         let (position, inputs, trusted) = self.first_client(scope)?;
@@ -257,9 +238,6 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
 
     /// Like [`Resolver::client_address_in`], but only if a rule has derived the address already. It
     /// reads no attribute.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(never)]
     pub fn known_client_address(&self, scope: Scope<'_>) -> Option<IpAddr> {
         let (position, ..) = self.first_client(scope)?;

@@ -47,35 +47,23 @@ pub struct Scope<'a> {
 
 impl Attributes {
     /// The derived attributes that the rules of `domain` can read.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline]
     pub fn scope(&self, domain: &str) -> Scope<'_> {
         self.without(self.hidden.from_domain.get(domain))
     }
 
     /// The derived attributes that the policy of `domain` itself declares.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn declared_for(&self, domain: &str) -> Scope<'_> {
         self.without(self.hidden.undeclared.get(domain))
     }
 
     /// The derived attributes that may be inputs of this attribute.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn scope_of_inputs(&self, attribute: &Attribute) -> Scope<'_> {
         let position = self.iter().position(|other| std::ptr::eq(other, attribute));
         self.without(position.and_then(|at| self.hidden.from_inputs.get(at)))
     }
 
     /// All derived attributes. A name means the first attribute that has it.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline]
     pub fn unscoped(&self) -> Scope<'_> {
         self.without(None)
@@ -103,9 +91,6 @@ impl Attributes {
 
 impl RuleTable {
     /// The derived attributes that one of its rules can read.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn scope(&self, rule: &Rule) -> Scope<'_> {
         self.attributes().attributes().scope(&rule.domain)
     }

@@ -53,7 +53,6 @@ pub trait Values {
 
     /// The standard spelling of a path or host, such as `/login` for `/%6cogin`; `None` if the
     /// value is spelt so already, or the attribute is neither.
-    #[doc(hidden)]
     fn normal_form(&self, _name: &[u8], _at: AttributeRef) -> Option<&[u8]> {
         None
     }

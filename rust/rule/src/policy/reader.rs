@@ -98,9 +98,6 @@ impl Problems {
 
     /// All keys that the last mapping with an unknown key accepts. A message lists only a few, so
     /// this is how a test compares a list of settings with the reader.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn accepted_keys(&self) -> Vec<&'static str> {
         self.accepted.borrow().clone()
     }

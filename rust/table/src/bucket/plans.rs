@@ -32,13 +32,9 @@ use crate::pool::Row;
 use crate::probe::Lookup;
 use crate::word::tag_hits;
 
-#[doc(hidden)]
 impl<M: Mem> Table<M> {
     /// Visits the plans that a key has had lately, each with the parts that its marker owes. During
     /// a migration it can visit one twice.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn each_plan(
         &self,
         rule: RuleIdx,
@@ -89,9 +85,6 @@ impl<M: Mem> Table<M> {
     }
 
     /// Gives the row of a later plan at least this debt, and has the driver replicate that.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn seed_plan(&self, rule: RuleIdx, row: Key, parts: u64, now_ns: u64) {
         // `SEED_HITS` is not a real count: by it the driver recognises a written seed. The plan's
         // own row records no hits, since the seed already replicates this debt.
@@ -104,9 +97,6 @@ impl<M: Mem> Table<M> {
     ///
     /// The marker is raised well past the debt, so that few requests have to write it. With a burst
     /// of 3,200 and 1,000 owed, a marker of up to 1,025 is raised to 1,000 + 500 + 100 = 1,600.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn keep_marker(
         &self,
         rule: RuleIdx,
@@ -127,9 +117,6 @@ impl<M: Mem> Table<M> {
     }
 
     /// Makes a marker that owes `marked` parts owe `parts`.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn raise_marker(&self, rule: RuleIdx, marker: Key, marked: u64, parts: u64, now_ns: u64) {
         let added = u32::try_from(parts.saturating_sub(marked)).unwrap_or(u32::MAX);
         self.raise_and_record(rule, marker, parts, added, now_ns);
@@ -138,9 +125,6 @@ impl<M: Mem> Table<M> {
     /// Charges the row of one plan for hits that were admitted under another, but no further than
     /// to an empty bucket. A key that alternates between plans thus gains nothing. Returns the
     /// parts that the row then owes.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn mirror(&self, rule: RuleIdx, row: Key, parts: u64, now_ns: u64) -> u64 {
         let Some(sub) = self.sub(rule) else { return 0 };
         let before = self.read(rule, row, now_ns);

@@ -143,27 +143,18 @@ fn entry_at(buffer: usize, number: usize) -> usize {
 
 impl DeniedKeys {
     /// Whether any network may be banned or exempt.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn has_clients(&self) -> bool {
         self.0.load(AT_CLIENTS) != 0
     }
 
     /// Whether its memory can hold networks.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn has_room_for_clients(&self) -> bool {
         self.0.len() >= END
     }
 
     /// The ban or exemption that applies to an address. The most specific network decides, and of
     /// two entries for one network, the later.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn client(&self, address: IpAddr, now_ms: u64) -> Option<Hold> {
         match address {
@@ -175,9 +166,6 @@ impl DeniedKeys {
     }
 
     /// The same for a client of which only the network is known.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn client_in(&self, network: Network, now_ms: u64) -> Option<Hold> {
         self.around(network.first(), network.length(), now_ms)
     }
@@ -266,9 +254,6 @@ impl DeniedKeys {
     }
 
     /// Makes requests see the networks' rows. Returns false if another writer is doing so.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn refresh_clients(&self, now_ms: u64) -> bool {
         if !self.has_had_clients() {
             return true;

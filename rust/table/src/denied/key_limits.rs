@@ -28,9 +28,6 @@ fn place_of(key: Key) -> (usize, u64) {
 
 impl DeniedKeys {
     /// Records the limit under which a key is about to be charged.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline]
     pub fn note_limit(&self, key: Key, limit: u32) {
         let (at, tag) = place_of(key);
@@ -42,9 +39,6 @@ impl DeniedKeys {
     }
 
     /// The limit that was recorded for a key, unless another key has displaced it.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline]
     pub fn limit_of(&self, key: Key) -> Option<u32> {
         let (at, tag) = place_of(key);
@@ -63,9 +57,6 @@ impl DeniedKeys {
     /// spec: rule-37
     ///
     /// An *override* is a limit that the caller sends with its request.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_earlier_peer(&self, is_present: bool) {
         if self.has_earlier_peer() != is_present {
             self.0.swap(AT_EARLIER_PEER, is_present.into());
@@ -73,9 +64,6 @@ impl DeniedKeys {
     }
 
     /// See [`Self::set_earlier_peer`].
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn has_earlier_peer(&self) -> bool {
         self.0.load(AT_EARLIER_PEER) != 0
     }

@@ -68,9 +68,6 @@ pub fn manual_of(Entry { own, ban, .. }: &Entry) -> Option<Manual> {
 
 impl DeniedKeys {
     /// Whether any key or network may have a manual ban or exemption.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn has_exceptions(&self) -> bool {
         self.has_clients() || self.0.load(AT_MANUAL) != 0
@@ -121,44 +118,29 @@ impl DeniedKeys {
     }
 
     /// Whether any key has ever had a manual ban or exemption.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn has_any_manual(&self) -> bool {
         self.0.load(AT_MANUAL) != 0
     }
 
     /// Rises with each manual ban or exemption that is given or lifted, here or at a peer.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn manual_changes(&self) -> u64 {
         self.0.load(AT_MANUAL_CHANGES)
     }
 
     /// Whether a key has had a ban or an exemption lately.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn may_be_manual(&self, key: Key) -> bool {
         self.0.load(AT_MANUAL) & bit_of(key) != 0 && self.has_manual_row(key)
     }
 
     /// The term of a key's ban or exemption, if it is active.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn manual_term(&self, kind: Kind, key: Key, now_ms: u64) -> Option<Dated> {
         let term = self.ban((scope_of(Topic::Key, kind), key), now_ms);
         (term.until_ms() > now_ms).then_some(term)
     }
 
     /// The active bans and exemptions of one topic.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn all_manual(&self, topic: Topic, now_ms: u64) -> Vec<Manual> {
         if !self.has_any_manual() && !self.has_had_clients() {
             return Vec::new();
@@ -172,9 +154,6 @@ impl DeniedKeys {
     }
 
     /// The encrypted reason for which a ban or an exemption was given.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn reason_of(&self, manual: &Manual) -> Option<Vec<u8>> {
         let entry = self.get((scope_of(Topic::Reason, manual.kind), manual.key))?;
         // A reason belongs only to the command that has the same term.
@@ -184,9 +163,6 @@ impl DeniedKeys {
     /// Stores a ban, an exemption or a lifting that an operator gave at this member, with its
     /// encrypted `reason`. Returns whether it found the rows. A change to a network needs
     /// [`Self::refresh_clients`] too.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn give(&self, manual: &Manual, reason: Option<Vec<u8>>) -> bool {
         let now_ms = manual.term.at_ms();
         // It must start after any known ban or exemption of the key, so that it wins over both.
@@ -234,9 +210,6 @@ impl DeniedKeys {
     }
 
     /// Stores a manual entry from a peer or a file, unless a later one is known.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn merge_manual(&self, manual: &Manual, now_ms: u64) {
         let term = manual.term.credible(now_ms);
         let is_active = term.until_ms() > now_ms;
@@ -257,9 +230,6 @@ impl DeniedKeys {
 
     /// Whether a key is banned or exempt, and until when. If it is both, the one that began later
     /// applies.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn manual(&self, key: Key, now_ms: u64) -> Option<(Kind, u64)> {
         let terms = Kind::ALL.map(|kind| Some((self.manual_term(kind, key, now_ms)?, kind)));
         let (term, kind) = terms

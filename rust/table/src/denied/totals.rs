@@ -30,9 +30,6 @@ impl DeniedKeys {
     }
 
     /// Adds to the total with this name, if there is room for it.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn add_to_total(&self, name: u64, amount: u64) {
         if let Some(at) = self.claim_total(name) {
             self.0.fetch_add(at, amount);
@@ -40,9 +37,6 @@ impl DeniedKeys {
     }
 
     /// Replaces the total with this name, if there is space for it.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_total(&self, name: u64, value: u64) {
         if let Some(at) = self.claim_total(name) {
             self.0.swap(at, value);
@@ -50,9 +44,6 @@ impl DeniedKeys {
     }
 
     /// The total with this name; 0 if there is none.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn total(&self, name: u64) -> u64 {
         let found = positions(name).find(|at| self.0.load(*at) == name);
         found.map_or(0, |at| self.0.load(at + 1))

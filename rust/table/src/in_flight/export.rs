@@ -270,9 +270,6 @@ impl<M: Mem> SlotTable<M> {
 
     /// The ids for which this member holds slots of the rule `name`. Peers' weights are left out,
     /// because they come without a rule.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn ids_of(&self, name: u64) -> BTreeSet<u64> {
         let mut ids = BTreeSet::new();
         self.each_marked(self.occupied(), false, &mut |Row { at, head }| {
@@ -289,9 +286,6 @@ impl<M: Mem> SlotTable<M> {
 
     /// Makes the next change of this member's slots for an id urgent. [`SlotTable::urgent_ids`]
     /// then returns the id, even if its weight is never sent to peers. spec: que-6
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn watch(&self, id: u64) {
         self.each_row(id, |found| {
             let mut next = Some(found);

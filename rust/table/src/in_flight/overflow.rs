@@ -14,9 +14,6 @@ use crate::mem::Mem;
 
 impl<M: Mem> SlotTable<M> {
     /// Adds a last part.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn append(&mut self, part: Self) {
         match &mut self.overflow {
             Some(next) => next.append(part),
@@ -29,18 +26,12 @@ impl<M: Mem> SlotTable<M> {
     ///
     /// # Errors
     /// Nothing was taken.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline]
     pub fn take_in(&self, part: usize, want: &Want) -> Result<(Slot, InUse), Refusal> {
         self.take_from(self.parts().nth(part).ok_or(Refusal::Full)?, want)
     }
 
     /// Releases a slot that was taken in the part at this position.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline]
     pub fn release_in(&self, part: usize, slot: Slot) {
         if let Some(part) = self.parts().nth(part) {

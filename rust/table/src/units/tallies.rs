@@ -51,12 +51,8 @@ impl<M: Mem> Rows for RowsAt<'_, M> {
     }
 }
 
-#[doc(hidden)]
 impl<M: Mem> Table<M> {
     /// Reads a rule's rows at this time.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn rows_at(&self, rule: RuleIdx, now_ns: u64) -> impl Rows + '_ {
         RowsAt {
             table: self,
@@ -70,9 +66,6 @@ impl<M: Mem> Table<M> {
     /// A window has the rows in the module comment. A token bucket with tiers instead has a row for
     /// each *plan* (the rate of a tier) that the key has had lately, and the first plan uses the
     /// key itself.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn keys_of(&self, rule: RuleIdx, key: Key, now_ns: u64) -> Vec<Key> {
         let mut keys = vec![key];
         if self
@@ -93,9 +86,6 @@ impl<M: Mem> Table<M> {
     /// Chooses the row for `hits` of a key whose usage may pass what its ordinary row holds. It
     /// also empties the ordinary row's *head*, the word with its local count, if that is about to
     /// saturate.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn tally_for(&self, rule: RuleIdx, key: Key, hits: u64, now_ns: u64) -> Tally {
         let Some((sub, plan)) = self.window(rule) else {
             return Tally::Ordinary;
@@ -120,9 +110,6 @@ impl<M: Mem> Table<M> {
     /// Prepares a fine or coarse row for a charge under `limit`, which is in that row's units. It
     /// sets the mark of refunds, so that every member reads such rows, and records the limit for
     /// the gossip thread. spec: bud-6
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn open_row(&self, rule: RuleIdx, row: Key, limit: u32, now_ns: u64) {
         let Some((sub, plan)) = self.window(rule) else {
             return;
@@ -145,9 +132,6 @@ impl<M: Mem> Table<M> {
     /// Whole units of the rule go to the ordinary row until that holds `REMAINDERS_MAX` (3 * 2^30),
     /// and then to the loose row. What is left of a unit stays in the ordinary row's remainder
     /// word.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn add_coarse_remainder(
         &self,
         rule: RuleIdx,
@@ -168,9 +152,6 @@ impl<M: Mem> Table<M> {
     }
 
     /// The time until `hits` fit under `limit`, counting all rows of a key.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn joint_wait_ns(
         &self,
         rule: RuleIdx,

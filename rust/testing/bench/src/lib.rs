@@ -9,8 +9,6 @@
 
 mod callgrind;
 pub mod core;
-/// Unstable.
-#[doc(hidden)]
 pub mod cost;
 mod error;
 pub mod gossip;

@@ -17,5 +17,3 @@ pub mod run;
 pub mod schedule;
 pub mod target;
 pub mod template;
-
-pub use gabion_testkit as local;

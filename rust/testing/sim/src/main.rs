@@ -10,11 +10,10 @@ use clap::Parser;
 use gabion_sim::config::{Plant, WorldConfig};
 use gabion_sim::differential::Workload;
 use gabion_sim::exact::{self, Bug, Tally};
-use gabion_sim::internal::in_flight;
 use gabion_sim::run::{run_caught, run_oracle, run_seed, run_watched};
 use gabion_sim::shrink::{TRIES, shrink};
 use gabion_sim::year::{Week, Year};
-use gabion_sim::{Report, Violation, scenario, swarm};
+use gabion_sim::{Report, Violation, in_flight, scenario, swarm};
 
 /// Prints a line, without panicking on a closed pipe.
 macro_rules! print_line {

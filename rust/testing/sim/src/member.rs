@@ -15,8 +15,7 @@ use gabion_node::{
 };
 use gabion_pipeline::idle::{Idle, Rest};
 use gabion_pipeline::wake::{Allowance, HitWeight, PollSchedule};
-use gabion_pump::internal::{Connection, Phase, Readiness};
-use gabion_pump::{Grants, Pump};
+use gabion_pump::{Connection, Grants, Phase, Pump, Readiness};
 use gabion_rule::{CounterIdentity, Key, Pace, RuleIdx};
 use gabion_table::{Fault, RawMem, SubSpec, Table};
 use gabion_wire::{KeyRing, MAX_FRAME_BYTES};

@@ -5,12 +5,12 @@
 #![forbid(unsafe_code)]
 
 mod assert;
+mod clock;
 pub mod cluster;
 mod dir;
 pub mod envoy;
 pub mod envoy_config;
 pub mod http;
-pub mod internal;
 pub mod kubernetes;
 pub mod member;
 pub mod nginx;
@@ -18,14 +18,19 @@ pub mod port;
 pub mod process;
 pub mod procfs;
 pub mod raw;
+mod retries;
 pub mod token;
 pub mod upstream;
 pub mod wait;
+mod webhook;
 
 use std::path::{Path, PathBuf};
 
 pub use assert::AssertText;
+pub use clock::ShiftedClock;
 pub use dir::{RunDir, Scratch};
+pub use retries::retry_after_stall;
+pub use webhook::Webhook;
 
 /// Why part of a local cluster failed. Processes that were already started stop on drop.
 #[derive(Debug, thiserror::Error)]

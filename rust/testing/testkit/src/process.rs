@@ -18,9 +18,6 @@ const LOG_TAIL_BYTES: usize = 3_000;
 ///
 /// Cargo keeps tests below that folder at a depth that depends on its version, so the folder is
 /// recognised by Cargo's lock file. Outside a Cargo build, it is this program's own folder.
-///
-/// Unstable.
-#[doc(hidden)]
 pub fn build_dir() -> PathBuf {
     let mut own = std::env::current_exe().unwrap_or_default();
     own.pop();

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use gabion::proxy::{self, Attempt, Config, Member};
-use gabion::rule::policy::{MapReader, Problems, yaml};
+use gabion_rule::policy::{MapReader, Problems, yaml};
 use gabion::{Decision, Families, Limiter, RateLimitLayer};
 use http::{Request, Response};
 use tower_layer::Layer;

@@ -2,10 +2,10 @@
 
 use std::cell::RefCell;
 
-use gabion::pipeline::{Batch, Descriptor, Rules};
-use gabion::rule::attributes::{Found, Resolver};
-use gabion::rule::policy::parse_file;
-use gabion::rule::{FlagIdx, KeyHasher, RuleIdx, RuleTable, Scan, Share};
+use gabion_pipeline::{Batch, Descriptor, Rules};
+use gabion_rule::attributes::{Found, Resolver};
+use gabion_rule::policy::parse_file;
+use gabion_rule::{FlagIdx, KeyHasher, RuleIdx, RuleTable, Scan, Share};
 
 use crate::draw::{DOMAIN, Draw};
 

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use gabion_driver::internal::GossipStatus;
+use gabion_driver::GossipStatus;
 use gabion_observe::causes;
 use gabion_observe::events::Count;
 use gabion_pipeline::stats::Cause;

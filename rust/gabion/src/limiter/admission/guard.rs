@@ -21,7 +21,7 @@ use crate::limiter::attributes::{All, Attributes};
 use crate::limiter::policy::Policy;
 use crate::limiter::request::Request;
 use crate::limiter::{Limiter, amounts};
-use crate::pipeline::{Check, Descriptor, Entry};
+use gabion_pipeline::{Check, Descriptor, Entry};
 
 /// Names and values that outlive the caller's.
 type OwnedDescriptor = Vec<(Vec<u8>, Vec<u8>)>;
@@ -280,8 +280,6 @@ impl Guard {
     }
 
     /// Whether the request holds anything, or has yet to be charged.
-    ///
-    /// Unstable.
     #[doc(hidden)]
     #[inline]
     pub fn is_running(&self) -> bool {
@@ -289,8 +287,6 @@ impl Guard {
     }
 
     /// Whether a rule has yet to learn the status of the request.
-    ///
-    /// Unstable.
     #[doc(hidden)]
     #[inline]
     pub fn awaits_status(&self) -> bool {
@@ -300,8 +296,6 @@ impl Guard {
 
     /// Ends the request. `is_unserved` says that no upstream received it, so a reservation is
     /// charged only a cost that `costs` gives, and not its estimate.
-    ///
-    /// Unstable.
     #[doc(hidden)]
     pub fn end(mut self, status: u16, is_unserved: bool, costs: Costs<'_>, late: Late<'_>) {
         if let Some(mut holder) = self.0.take() {

@@ -40,8 +40,8 @@ use crate::limiter::request::SelectOne;
 use crate::limiter::run::{AsyncContext, OpenRequest, Prices, Select, needs_report};
 use crate::limiter::workers::Turn;
 use crate::limiter::{Admission, Decision, request};
-use crate::pipeline::{Check, Matched, Selector, Store};
 use crate::runtime::{Counters, Ruleset};
+use gabion_pipeline::{Check, Matched, Selector, Store};
 
 /// The most attributes of a domain that are kept without an allocation.
 const INLINE_ATTRIBUTES: usize = 16;
@@ -156,9 +156,6 @@ impl Member {
     /// As [`Member::attempt`], in place: `attempt` is replaced with the result, and continues the
     /// request if it is [`Attempt::Parked`]. `prices` gives the hits of the rule with a name, or
     /// its estimate if it reserves. With `None` the rule has the request's hits or estimate.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn attempt_in<'m, 'v>(
         &'m self,

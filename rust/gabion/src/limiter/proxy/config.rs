@@ -77,9 +77,6 @@ impl Config {
     }
 
     /// Reads the member's settings and the key files that they name, but no policy.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn read_settings(
         map: &mut MapReader<'_, '_>,
         default_state_file: Option<StateFile>,
@@ -122,9 +119,6 @@ impl Config {
     }
 
     /// Reads the policy. It opens only the rule files that `texts` lacks, and adds them to `texts`.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn read_policy(
         &mut self,
         map: &mut MapReader<'_, '_>,
@@ -216,9 +210,6 @@ impl Config {
 
     /// Reads the files of its lookups, which are the lists by which a policy maps one value to
     /// another. Returns what is wrong or doubtful in them.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn check_lookups(&self) -> Vec<String> {
         match self.check() {
             Ok((rules, _)) => lookups::problems(&rules.table),
@@ -279,9 +270,6 @@ impl Config {
 
     /// Each rule, with whether it reserves: whether it holds an estimate until the real cost is
     /// known.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn rules(&self) -> Vec<(&Rule, bool)> {
         let rules = self.policy.rules.iter();
         rules
@@ -290,9 +278,6 @@ impl Config {
     }
 
     /// Whether it has the same rules for a domain as `other`.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn has_rules_like(&self, other: &Self, domain: &str) -> bool {
         let [ours, other] = [&self.policy, &other.policy].map(|policy| {
             let rules = policy.rules.iter().filter(|rule| rule.domain == domain);
@@ -303,9 +288,6 @@ impl Config {
 
     /// The attributes from which a rule computes its hits or its estimate, before the request is
     /// admitted. An attribute that the policy derives is replaced by its inputs from the request.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn priced_on_arrival(&self, rule: &Rule) -> Vec<String> {
         let extensions = self.policy.attributes.extensions(rule);
         let price = Price::on_arrival(rule, extensions).into_iter();
@@ -317,27 +299,18 @@ impl Config {
 
     /// Has the reload be reported as refused, although this configuration applies. The proxy uses
     /// that if one rule file is invalid and keeps its last good rules, while other changes apply.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn refuse_part(&mut self, why: String) {
         self.refused_part = Some(why);
     }
 
     /// What this configuration uses of the resources that all policies of a member share. It was
     /// computed when the policy was read.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn footprint(&self) -> &Footprint {
         &self.footprint
     }
 
     /// Names the attributes that this policy's filter reads from the request itself. When policies
     /// are joined, another policy's derived attribute of the same name does not replace them.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_supplied(&mut self, names: BTreeSet<String>) {
         self.footprint.supplied = names;
     }

@@ -22,8 +22,8 @@ use crate::limiter::domain::Domain;
 use crate::limiter::request::{Request, SelectOne};
 use crate::limiter::run::AsyncContext;
 use crate::limiter::workers::Turn;
-use crate::pipeline::{Descriptor, Entry, Matched, Selector};
 use crate::runtime::Ruleset;
+use gabion_pipeline::{Descriptor, Entry, Matched, Selector};
 
 /// Selects the rules for each assembled descriptor. The descriptor that stands for the whole
 /// request is passed to `of_request` instead.

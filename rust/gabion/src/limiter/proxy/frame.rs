@@ -22,9 +22,9 @@ use crate::http_request::Field;
 use crate::limiter::attributes::Frame;
 use crate::limiter::domain::Domain;
 use crate::limiter::policy::Policy;
-use crate::pipeline::Entry;
-use crate::pipeline::caller::Caller;
-use crate::pipeline::clients::{ADDRESS_NAMES, is_forwarded};
+use gabion_pipeline::Entry;
+use gabion_pipeline::caller::Caller;
+use gabion_pipeline::clients::{ADDRESS_NAMES, is_forwarded};
 
 /// The proxy's callback that reads an attribute by its name. For a standard attribute it also gets
 /// the `Field`, so that it need not compare names.

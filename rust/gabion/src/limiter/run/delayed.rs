@@ -16,7 +16,7 @@ use super::OpenRequest;
 use crate::in_flight::Flight;
 use crate::limiter::decision::{Decision, Earlier};
 use crate::limiter::request::Request;
-use crate::pipeline::Batch;
+use gabion_pipeline::Batch;
 
 /// A request whose rules with `delay` are decided first.
 pub(super) struct Delayed {

@@ -6,7 +6,7 @@
 //! The commands of `gabiond` that talk to a running process each build a `Query`, and pass it to
 //! that HTTP client.
 
-use gabion_admin::adapter::Route;
+use gabion_admin::api::routes::Route;
 use gabion_observe::masking::has_unmasked_credential;
 
 use super::escaped;

@@ -9,8 +9,8 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Once;
 
-use gabion_admin::adapter::Route;
-use gabion_admin::adapter::reply::TokenStatus;
+use gabion_admin::api::routes::Route;
+use gabion_admin::reply::TokenStatus;
 use gabion_support::admin_token::{AdminToken, GeneratedFile};
 use hyper::Method;
 use serde_json::Value;

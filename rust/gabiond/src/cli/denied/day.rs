@@ -9,7 +9,7 @@
 
 use std::fmt::Write as _;
 
-use gabion_admin::adapter::reply::{Past, PastGap, Spell};
+use gabion_admin::reply::{Past, PastGap, Spell};
 use serde_json::Value;
 
 use crate::cli::columns::{or_dash, table, timestamp};

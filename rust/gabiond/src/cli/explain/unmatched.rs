@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-use gabion::rule::policy::yaml::nearest;
-use gabion::sampling::text::is_unprintable;
-use gabion_admin::adapter::reply::{Explained, ExplainedDescriptor, ExplainedRule};
+use gabion_admin::reply::{Explained, ExplainedDescriptor, ExplainedRule};
+use gabion_observe::sampling::text::is_unprintable;
+use gabion_rule::policy::yaml::nearest;
 
 use crate::cli::rule_list::{self, Listed, capped};
 

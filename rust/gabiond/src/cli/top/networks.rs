@@ -7,8 +7,8 @@
 
 use std::fmt::Write as _;
 
-use gabion::rule::network::Network;
-use gabion_admin::adapter::reply::{ListedClient, NetworkList};
+use gabion_admin::reply::{ListedClient, NetworkList};
+use gabion_rule::network::Network;
 
 use crate::cli::columns::{duration, table};
 

@@ -23,10 +23,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion::http_request::CLIENT_CLOSED;
-use gabion::pipeline::{Batch, Descriptor, Rules};
-use gabion::rule::in_flight::Report;
-use gabion::rule::price::{self, Amount, Kind};
-use gabion::rule::{Key, RuleIdx, RuleTable};
+use gabion_pipeline::{Batch, Descriptor, Rules};
+use gabion_rule::in_flight::Report;
+use gabion_rule::price::{self, Amount, Kind};
+use gabion_rule::{Key, RuleIdx, RuleTable};
 
 use super::{are_mixed, attributes_of, hits_of, is_unserved, status_of};
 use crate::protocol::RateLimitDescriptor;

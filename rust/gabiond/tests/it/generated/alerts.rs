@@ -1,6 +1,6 @@
 //! Generates the lists of `docs/reference/alerts.md` from the shipped alert rules.
 
-use gabion::rule::policy::yaml::{self, Node};
+use gabion_rule::policy::yaml::{self, Node};
 
 use crate::common::source;
 use crate::deploy::{is_gabiond_only, text};

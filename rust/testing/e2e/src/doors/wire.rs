@@ -33,9 +33,6 @@ impl Connection {
     }
 
     /// Sends a POST with these headers and this body, and returns the response.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn post(
         &mut self,
         path: &str,

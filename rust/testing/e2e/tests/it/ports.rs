@@ -5,9 +5,9 @@ use std::path::Path;
 use std::time::Instant;
 
 use gabion_envoy_e2e::{PATIENCE, start_alone};
-use gabion_loader::local::envoy::{self, Envoy};
-use gabion_loader::local::upstream::Upstream;
-use gabion_loader::local::{RunDir, http, source_root};
+use gabion_testkit::envoy::{self, Envoy};
+use gabion_testkit::upstream::Upstream;
+use gabion_testkit::{RunDir, http, source_root};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
 const LIMITS: &str = "limits:\n- {name: api, domain: edge, rate: 2r/d, \

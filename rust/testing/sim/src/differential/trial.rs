@@ -2,18 +2,16 @@
 
 use std::collections::VecDeque;
 
-use gabion_node::internal::DEFERRAL_NS;
-use gabion_node::{Fanout, Progress};
+use gabion_node::{DEFERRAL_NS, Fanout, Progress};
 use gabion_oracle::{BoundReport, History, Policy, Request, Rule, Summary};
 use gabion_rule::limits::MIN_TOKEN_EPOCH_NS;
 use gabion_rule::{Algorithm, RuleIdx};
 
 use super::policy;
-use crate::World;
 use crate::adapter::check;
 use crate::clock::WORLD_UNIX_NS;
 use crate::config::{Fault, MS, SECOND, SimRule, WorldConfig};
-use crate::member;
+use crate::{World, member};
 
 /// Time for members to meet and stop reporting each other as unreachable.
 const WARM_UP_NS: u64 = 3 * SECOND;

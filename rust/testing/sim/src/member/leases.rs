@@ -7,11 +7,10 @@ use gabion_node::Now;
 use gabion_pipeline::leases::{Lease, LeaseBook, expire, release};
 use gabion_pipeline::lifecycle::{Charging, Lifecycle};
 use gabion_pipeline::{Finding, Store as _};
-use gabion_pump::Command;
-use gabion_pump::internal::{Fate, Instruction, Lessor};
+use gabion_pump::{Command, Fate, Instruction, Lessor};
 use gabion_rule::Key;
 use gabion_rule::in_flight::{Report, Transfer};
-use gabion_wire::internal::Release;
+use gabion_wire::Release;
 
 use super::Member;
 use super::asking::{Adapter, instruction};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use gabion_pump::internal::Reload;
+use gabion_pump::Reload;
 
 use super::{Member, limiters, make_table, node_tunables, signing_keys, sub_specs};
 use crate::config::WorldConfig;

@@ -1,11 +1,10 @@
 //! Requests under rules that hold slots and reservations, for the campaigns that follow them.
 
 use gabion_admit::exact::{Ending, Ruling};
-use gabion_node::internal::Waiter;
+use gabion_node::Waiter;
 use gabion_pipeline::Batch;
 use gabion_pipeline::lifecycle::{Decided, End, Lifecycle, Terms};
-use gabion_pump::Command;
-use gabion_pump::internal::Instruction;
+use gabion_pump::{Command, Instruction};
 use gabion_rule::queue::Tenant;
 use gabion_rule::{Key, RuleIdx};
 

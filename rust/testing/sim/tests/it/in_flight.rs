@@ -1,6 +1,6 @@
 //! A short run of the campaign for requests in flight.
 
-use gabion_sim::internal::in_flight::{Tally, describe, run};
+use gabion_sim::in_flight::{Tally, describe, run};
 
 // spec: slt-9, slt-11, slt-12
 #[test]

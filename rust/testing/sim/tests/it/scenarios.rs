@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use gabion_node::Note;
-use gabion_pump::internal::Phase;
+use gabion_pump::Phase;
 use gabion_sim::World;
 use gabion_sim::config::{Fault, MS, SECOND, WorldConfig};
 use gabion_sim::swarm::fixed;

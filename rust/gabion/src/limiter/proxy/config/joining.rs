@@ -34,9 +34,6 @@ impl Config {
     ///
     /// # Errors
     /// The rules or the attributes do not fit in one member.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn with_policies(mut self, all: &[(&Self, BTreeSet<String>)]) -> Result<Self, String> {
         let mut joined = Joined {
             policy: Policy {

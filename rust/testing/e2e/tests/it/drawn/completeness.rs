@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion::rule::options::OPTIONS;
-use gabion_admin::adapter::{Method, ROUTES, Route};
+use gabion_admin::api::routes::{Method, ROUTES, Route};
+use gabion_rule::options::OPTIONS;
 use gabion_testkit::process::without_settings;
 use gabion_testkit::{Scratch, source_root};
 

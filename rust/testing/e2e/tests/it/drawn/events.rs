@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_testkit::internal::Webhook;
+use gabion_testkit::Webhook;
 use serde_json::Value;
 
 use super::draw::CREDENTIAL;

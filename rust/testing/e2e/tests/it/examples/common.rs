@@ -3,8 +3,8 @@
 use std::process::{Command, Output};
 
 use gabion_envoy_e2e::doors::{Answer, Cluster, Doors, Programs};
-use gabion_loader::local::process::without_settings;
 use gabion_testkit::nginx::TEMP_PATHS;
+use gabion_testkit::process::without_settings;
 
 use crate::examples::sharing::with_admin;
 
@@ -99,7 +99,7 @@ pub(crate) fn printed(output: &Output) -> String {
 /// Whether `gabiond check` and `nginx -t` accept a policy file, and the output of each.
 pub(crate) fn checked(file: &str, content: &str) -> [(bool, String); 2] {
     let programs = Programs::find().unwrap();
-    let dir = gabion_loader::local::RunDir::new("gabion-example-check").unwrap();
+    let dir = gabion_testkit::RunDir::new("gabion-example-check").unwrap();
     let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
     write(file, content);
     write(

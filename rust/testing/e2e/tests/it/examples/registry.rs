@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use gabion_envoy_e2e::doors::{Cluster, Doors, until, wire};
-use gabion_loader::local::source_root;
+use gabion_testkit::source_root;
 
 use crate::examples::common::{
     OCI_BODY, checked, denied_by, name, printed, registry, registry_at, statuses,

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use gabion_envoy_e2e::doors::Programs;
-use gabion_loader::local::source_root;
+use gabion_testkit::source_root;
 
 use crate::examples::common::printed;
 

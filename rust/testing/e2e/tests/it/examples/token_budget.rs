@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use gabion_envoy_e2e::doors::{until, wire};
 use gabion_envoy_e2e::start_alone;
-use gabion_loader::local::upstream::Upstream;
-use gabion_loader::local::{RunDir, envoy, source_root};
 use gabion_testkit::cluster::Launcher;
 use gabion_testkit::member::Member;
 use gabion_testkit::raw::Connection;
+use gabion_testkit::upstream::Upstream;
 use gabion_testkit::wait::{block_on, wait_for};
+use gabion_testkit::{RunDir, envoy, source_root};
 
 pub(crate) fn recipe(file: &str) -> String {
     std::fs::read_to_string(source_root().join("examples/token-budget").join(file)).unwrap()

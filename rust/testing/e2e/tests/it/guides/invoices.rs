@@ -6,11 +6,10 @@ use std::process::{Command, Output};
 
 use gabion_envoy_e2e::gabiond;
 use gabion_testkit::http::{get_json, post};
-use gabion_testkit::internal::ShiftedClock;
 use gabion_testkit::member::{Ports, launch};
 use gabion_testkit::process::{Process, without_settings};
 use gabion_testkit::wait::{PATIENCE, block_on, wait_for};
-use gabion_testkit::{Scratch, source_root};
+use gabion_testkit::{Scratch, ShiftedClock, source_root};
 use serde_json::{Value, json};
 
 use super::envoy_site::Gabiond;

@@ -4,11 +4,10 @@ use std::net::SocketAddr;
 use std::process::Command;
 
 use gabion_envoy_e2e::doors::wire;
-use gabion_testkit::Scratch;
 use gabion_testkit::envoy_config::ANY_PORT;
-use gabion_testkit::internal::retry_after_stall;
 use gabion_testkit::member::{Member, free_udp_ports, module_text, peers_up};
 use gabion_testkit::wait::{block_on, wait_for};
+use gabion_testkit::{Scratch, retry_after_stall};
 
 use crate::module::in_flight::Held;
 use crate::module::proxy::{Backend, Proxy, per_user};

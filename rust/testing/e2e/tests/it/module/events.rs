@@ -2,11 +2,9 @@
 
 use std::process::Command;
 
-use gabion_testkit::Scratch;
-use gabion_testkit::http;
-use gabion_testkit::internal::Webhook;
 use gabion_testkit::member::{free_udp_ports, launch};
 use gabion_testkit::wait::{avoid_midnight, block_on, wait_for};
+use gabion_testkit::{Scratch, Webhook, http};
 use serde_json::json;
 
 use super::cluster::joining;

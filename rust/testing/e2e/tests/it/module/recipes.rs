@@ -1,6 +1,6 @@
 //! The filters of `examples/envoy-module`, in a plain Envoy.
 
-use gabion::rule::policy::yaml::{self, Node, Value as Yaml};
+use gabion_rule::policy::yaml::{self, Node, Value as Yaml};
 use gabion_testkit::envoy_config::{ANY_PORT, filter, listener, route};
 use gabion_testkit::wait::avoid_midnight;
 use gabion_testkit::{Scratch, envoy, port, source_root};

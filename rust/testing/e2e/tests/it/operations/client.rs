@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use gabion_envoy_e2e::AnyError;
 use gabion_loader::rls::{Descriptor, Entry, RateLimitRequest, UInt64Value, should_rate_limit};
-use gabion_testkit::internal::ShiftedClock;
+use gabion_testkit::ShiftedClock;
 use gabion_testkit::raw::{Connection, Response};
 use gabion_testkit::wait::block_on;
 use serde_json::Value;

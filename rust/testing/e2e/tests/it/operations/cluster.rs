@@ -10,11 +10,10 @@ use std::time::{Duration, Instant};
 use gabion_envoy_e2e::doors::Programs;
 use gabion_envoy_e2e::{AnyError, PATIENCE};
 use gabion_testkit::envoy::{self, Envoy};
-use gabion_testkit::internal::ShiftedClock;
 use gabion_testkit::process::{Process, without_settings};
 use gabion_testkit::upstream::Upstream;
 use gabion_testkit::wait::poll;
-use gabion_testkit::{RunDir, member, nginx, port, procfs};
+use gabion_testkit::{RunDir, ShiftedClock, member, nginx, port, procfs};
 use tokio::runtime::Runtime;
 
 use crate::operations::client::{Client, call};

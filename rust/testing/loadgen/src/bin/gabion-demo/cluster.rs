@@ -4,12 +4,12 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use gabion_loader::local::RunDir;
-use gabion_loader::local::cluster::Launcher;
-use gabion_loader::local::envoy::{Envoy, Timeouts};
-use gabion_loader::local::member::Member;
-use gabion_loader::local::nginx::{Nginx, NginxSpec};
-use gabion_loader::local::upstream::Upstream;
+use gabion_testkit::RunDir;
+use gabion_testkit::cluster::Launcher;
+use gabion_testkit::envoy::{Envoy, Timeouts};
+use gabion_testkit::member::Member;
+use gabion_testkit::nginx::{Nginx, NginxSpec};
+use gabion_testkit::upstream::Upstream;
 
 use crate::module::Module;
 use crate::{AnyError, Programs};

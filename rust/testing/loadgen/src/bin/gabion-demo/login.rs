@@ -1,7 +1,7 @@
 //! The demo's last line: a parallel burst of logins against a small limit, with each pace.
 
-use gabion_loader::local::{http, wait};
 use gabion_loader::rls::charge;
+use gabion_testkit::{http, wait};
 use serde_json::Value;
 use tokio::task::JoinSet;
 

@@ -3,9 +3,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use gabion_loader::local::http;
-use gabion_loader::local::member::Member;
-use gabion_loader::local::nginx::Nginx;
 use gabion_loader::mix::MixSpec;
 use gabion_loader::progress;
 use gabion_loader::report::{Latencies, Report, Summary};
@@ -14,6 +11,9 @@ use gabion_loader::run::{Live, Plan, run};
 use gabion_loader::schedule::{Arrivals, Schedule};
 use gabion_loader::target::Target;
 use gabion_loader::template::{HitsField, Shape};
+use gabion_testkit::http;
+use gabion_testkit::member::Member;
+use gabion_testkit::nginx::Nginx;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::AnyError;

@@ -3,13 +3,11 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use gabion_loader::local::envoy::{self, Envoy};
-use gabion_loader::local::envoy_config::{
-    ANY_PORT, bootstrap, cluster, listener, module_filter, route,
-};
-use gabion_loader::local::member::module_text;
-use gabion_loader::local::upstream::Upstream;
-use gabion_loader::local::{http, port};
+use gabion_testkit::envoy::{self, Envoy};
+use gabion_testkit::envoy_config::{ANY_PORT, bootstrap, cluster, listener, module_filter, route};
+use gabion_testkit::member::module_text;
+use gabion_testkit::upstream::Upstream;
+use gabion_testkit::{http, port};
 use serde_json::{Value, json};
 
 use crate::AnyError;

@@ -4,9 +4,9 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use gabion_loader::local::http;
 use gabion_loader::mix::SplitMix64;
 use gabion_loader::rls::charge;
+use gabion_testkit::http;
 use tokio::time::MissedTickBehavior;
 
 use crate::AnyError;

@@ -12,11 +12,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use gabion_envoy_e2e::doors::{Answer, Programs, wire};
-use gabion_testkit::internal::{ShiftedClock, Webhook};
 use gabion_testkit::process::{Process, without_settings};
 use gabion_testkit::procfs::children;
 use gabion_testkit::wait::{PATIENCE, block_on, poll};
-use gabion_testkit::{Scratch, port};
+use gabion_testkit::{Scratch, ShiftedClock, Webhook, port};
 use serde_json::{Value, json};
 
 use super::ideal::Ideal;

@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use gabion_envoy_e2e::doors::{Cluster, Doors, Programs, wire};
-use gabion_loader::local::RunDir;
+use gabion_testkit::RunDir;
 
 use crate::examples::common::replaced;
 use crate::examples::token_budget::{recipe, spend};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::process::Command;
 
-use gabion::rule::policy::yaml;
 use gabion_envoy_e2e::doors::wire;
 use gabion_envoy_e2e::gabiond;
+use gabion_rule::policy::yaml;
 use gabion_testkit::http::{get_json, post};
 use gabion_testkit::member::launch;
 use gabion_testkit::port::reserve;

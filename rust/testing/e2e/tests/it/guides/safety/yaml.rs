@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use gabion::rule::policy::yaml::{self, Node};
 use gabion_envoy_e2e::gabiond;
+use gabion_rule::policy::yaml::{self, Node};
 use gabion_testkit::envoy_config::ANY_PORT;
 use gabion_testkit::http::post;
 use gabion_testkit::member::launch;

@@ -17,12 +17,12 @@ use std::fmt;
 
 use gabion_pipeline::leases::{Custody, Lease};
 use gabion_pipeline::lifecycle::{End, Lifecycle};
-use gabion_pump::internal::Instruction;
+use gabion_pump::Instruction;
 use gabion_rule::in_flight::Report;
 use gabion_rule::queue::Tenant;
 use gabion_rule::{Holds, Key};
 use gabion_table::in_flight::{InUse, Slots as _};
-use gabion_wire::internal::Release;
+use gabion_wire::Release;
 
 use crate::config::{Fault, MS, SECOND};
 use crate::member::key;

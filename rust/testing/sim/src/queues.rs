@@ -1,7 +1,7 @@
 //! Gives the rules of a simulated cluster queues.
 
 use gabion_pipeline::lifecycle::Charging;
-use gabion_pump::internal::Instruction;
+use gabion_pump::Instruction;
 use gabion_rule::Holds;
 use gabion_rule::queue::{Queue, Tenant};
 
@@ -9,9 +9,6 @@ use crate::slots::Holders;
 
 impl Holders {
     /// Makes the first rules hold these, and gives them these queues. A rate with one is exact.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn set_rules(&mut self, holds: &[Holds], queues: &[Option<Queue>]) {
         // The world's own checks know nothing of the hits that these requests charge.
         self.world.sweeps &= holds.iter().all(|holds| *holds == Holds::Slot);
@@ -23,17 +20,11 @@ impl Holders {
     }
 
     /// Sends a request with a key for each of those rules, and returns its ticket.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn enter_all(&mut self, member: usize, keys: &[u32], tenant: u32, hits: u64) -> u64 {
         self.enter_with(member, keys, Tenant::from_bits(tenant.into()), hits)
     }
 
     /// Ends a request, and charges its reservations this cost.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn settle(&mut self, ticket: u64, cost: u64) {
         let Some((mut request, _)) = self.requests.remove(&ticket) else {
             return;
@@ -51,9 +42,6 @@ impl Holders {
     }
 
     /// Has a member's waiters selected again, as after a reload.
-    ///
-    /// Unstable.
-    #[doc(hidden)]
     pub fn recall(&mut self, member: usize) {
         self.world.instruct(member, Instruction::Recall);
     }
