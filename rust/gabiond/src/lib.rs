@@ -39,7 +39,6 @@ mod metrics;
 pub mod net;
 pub mod observe;
 mod options;
-pub mod orders;
 pub mod overrides;
 pub mod policy;
 pub mod protocol;

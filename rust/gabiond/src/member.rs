@@ -18,21 +18,23 @@ use gabion::cluster::{self, Cluster};
 use gabion::config::member::StartupSettings;
 use gabion::runtime::{Applied, Options, Ruleset, Runtime, Setup};
 use gabion::specs::TableSpecs;
+use gabion_admin::api::commands::{CommandError, Reset};
+use gabion_admin::instance::FlagState;
 pub use gabion_admin::instance::{ReloadRecord, State};
 use gabion_driver::{DriverError, DriverSnapshot};
 use gabion_node::Reach;
+use gabion_observe::masking::Disclosure;
 use gabion_rule::{RuleTable, Share};
 use gabion_table::TableError;
 use serde::Serialize;
 use thiserror::Error;
 
-use crate::config::{self, Bind, Config, Discovery, FullConfig, Gossip, Observe, startup_settings};
+use crate::config::{self, Bind, Config, Discovery, Gossip, Observe, startup_settings};
 use crate::engine::{self, Engine};
 use crate::guard::Guard;
 use crate::memory::Memory;
 use crate::net::View;
 use crate::observe::{Observer, Traces};
-use crate::orders::{FlagState, OrderFailure, Reset};
 use crate::policy::{Policy, Settings};
 use crate::reference::Process;
 use crate::reload_queue::Reloads;
@@ -103,42 +105,30 @@ pub struct Member {
 }
 
 impl Member {
-    /// Allocates the counters and starts gossip.
+    /// Allocates the counters, loads the state file and starts gossip.
     ///
     /// # Errors
     /// [`StartError`]; nothing is left running.
     pub fn start(config: Config) -> Result<Self, StartError> {
-        Self::start_full(config.into())
+        Self::start_in(config, None)
     }
 
-    /// As [`Member::start`]; also loads the state file, and keeps it until [`Member::leave`].
-    ///
-    /// # Errors
-    /// As [`Member::start`].
-    pub fn start_full(full: FullConfig) -> Result<Self, StartError> {
-        Self::start_in(full, None)
-    }
-
-    /// As [`Member::start_full`], in the reference service's environment if there is a `process`.
+    /// As [`Member::start`], in the reference service's environment if there is a `process`.
     ///
     /// A cluster gets a shared hasher, since all members must hash a request to the same key.
     /// `answer_from` lets peers ask for this member's busiest keys.
     pub(crate) fn start_in(
-        full: FullConfig,
+        config: Config,
         process: Option<&'static Process>,
     ) -> Result<Self, StartError> {
         let Prepared {
             mut config,
             specs,
+            driver,
             memory,
-        } = Prepared::new(full.config, process)?;
-        let startup = startup_settings(&config, &full.state);
-        // A standalone member has gossip settings only for the sake of its state file.
-        let shared = if full.state.standalone {
-            None
-        } else {
-            config.gossip.as_ref()
-        };
+        } = Prepared::new(config, process)?;
+        let startup = startup_settings(&config);
+        let shared = config.gossip.as_ref();
         if shared.is_none() {
             let notice = "gossip is not configured: this member counts alone";
             config.notices.push(notice.to_owned());
@@ -146,38 +136,30 @@ impl Member {
             let notice = "there are no rules, so there is nothing to gossip about";
             config.notices.push(notice.to_owned());
         }
-        let exact_timeout = full.state.exact_timeout();
         let mut options = Options::default();
         options.shared_hasher =
             shared.map(|gossip| cluster::hasher(&gossip.cluster, gossip.key_secret));
-        options.state_file = full.state.file;
+        options.state_file = config.state_file.take();
         options.clock_ahead_ns = config.runtime.clock_ahead_ns;
         options.remedy = Some(engine::remedy);
-        options.hides_values = !config.observe.values_shown;
-        let (mut setup, mut settings) = translate(&mut config, specs, process);
-        settings.forward_auth = full.state.forward_auth;
-        setup.exact_timeout = exact_timeout;
-        let peers = config
-            .gossip
-            .as_ref()
-            .map(|g| (g.bind, g.discovery.clone()));
+        options.hides_values = config.observe.values == Disclosure::Hashed;
+        let (mut setup, settings) = translate(&mut config, specs, process);
+        let peers = driver.as_ref().map(|g| (g.bind, g.discovery.clone()));
         // A new member copies its peers' counts, but skips those of rules that it does not know. So
         // the driver starts only once there are rules, which may be at the first xDS update.
         if is_configured(process, &config.rules) && !setup.specs.table.is_empty() {
-            setup.cluster = config
-                .gossip
-                .map(|gossip| cluster_of(gossip, &config.runtime, true));
+            setup.cluster = driver.map(|gossip| cluster_of(gossip, &config.runtime, true));
         }
         let runtime = Runtime::start(options, setup, |resources| {
             let ruleset = Ruleset::new(Arc::new(config.rules), config.flags, resources);
             Policy::of(ruleset, settings, None)
         })?;
-        let observer = if full.state.never_traces {
+        let observer = if config.never_traces {
             Observer::new(&config.observe)
         } else {
             observer(&config.observe, config.traces.as_ref())
         };
-        let observer = Arc::new(observer.disclosing(full.state.disclosure));
+        let observer = Arc::new(observer);
         runtime.answer_from(observer.samples());
         Ok(Self {
             engine: Arc::new(Engine::on(Arc::clone(runtime.engine()), observer)),
@@ -199,37 +181,27 @@ impl Member {
     /// # Errors
     /// [`StartError`]; the active configuration stays.
     pub fn apply(&self, config: Config) -> Result<Applied, StartError> {
-        self.apply_full(config.into())
-    }
-
-    /// As [`Member::apply`], for a member with a state file.
-    ///
-    /// # Errors
-    /// As [`Member::apply`].
-    pub fn apply_full(&self, full: FullConfig) -> Result<Applied, StartError> {
         let started = std::time::Instant::now();
         let Prepared {
             mut config,
             specs,
+            driver,
             memory,
-        } = Prepared::new(full.config, self.engine.process)?;
-        let restart = self
-            .startup
-            .differences(&startup_settings(&config, &full.state));
+        } = Prepared::new(config, self.engine.process)?;
+        let restart = self.startup.differences(&startup_settings(&config));
         let (mut setup, mut settings) = translate(&mut config, specs, self.engine.process);
         // The section `observe` changes only at a restart.
         settings.value_series = self.observe.value_series;
-        settings.forward_auth.clone_from(&full.state.forward_auth);
-        setup.exact_timeout = full.state.exact_timeout();
         let mut peers = lock(&self.peers);
         let running = self.runtime.driver().is_some();
         // Switching gossip on or off takes a restart. Until then it goes on as it was.
-        let same_mode = full.state.standalone == self.runtime.is_standalone();
+        let same_mode =
+            (config.gossip.is_none() && driver.is_some()) == self.runtime.is_standalone();
         // A driver that has not started yet, for lack of rules, starts only if its settings are
         // still those of the start.
         let may_run = same_mode && (running || !restart.contains(&"gossip"));
         let mut next_peers = peers.clone();
-        let gossip = if may_run { config.gossip } else { None };
+        let gossip = if may_run { driver } else { None };
         if let Some(mut gossip) = gossip {
             // A running driver keeps its socket, and its peers unless their sources changed.
             if running && let Some((bind, discovery)) = &*peers {
@@ -339,12 +311,12 @@ impl Member {
     /// member's decisions see the reset when this returns.
     ///
     /// # Errors
-    /// [`OrderFailure`]. When one of several domains fails, those before it were reset.
+    /// [`CommandError`]. When one of several domains fails, those before it were reset.
     pub async fn reset_limiter(
         &self,
         limiter: &str,
         domain: Option<&str>,
-    ) -> Result<Vec<Reset>, OrderFailure> {
+    ) -> Result<Vec<Reset>, CommandError> {
         let policy = self.engine.policy();
         let driver = self.runtime.driver();
         let controller = self.runtime.controller(driver.as_deref());
@@ -356,8 +328,8 @@ impl Member {
     /// Sets a declared flag, on all members if gossip has keys. `None` restores its default.
     ///
     /// # Errors
-    /// [`OrderFailure`]; nothing changed.
-    pub async fn set_flag(&self, flag: &str, share: Option<Share>) -> Result<Reach, OrderFailure> {
+    /// [`CommandError`]; nothing changed.
+    pub async fn set_flag(&self, flag: &str, share: Option<Share>) -> Result<Reach, CommandError> {
         let driver = self.runtime.driver();
         let controller = self.runtime.controller(driver.as_deref());
         controller.set_flag(&self.flags(), flag, share).await
@@ -423,10 +395,11 @@ fn translate(
         bounds: config.storage.clone(),
         answers: config.answers,
         value_series: config.observe.value_series,
-        forward_auth: None,
+        forward_auth: config.forward_auth.clone(),
     };
     let mut setup = Setup::default();
     setup.specs = specs;
+    setup.exact_timeout = config.exact_timeout;
     setup.table_bytes = specs::table_bytes(&config.storage);
     setup.notices = std::mem::take(&mut config.notices);
     (setup, settings)

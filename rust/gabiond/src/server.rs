@@ -33,7 +33,7 @@ use tonic::transport::Server;
 use tonic_health::pb::health_server::{Health, HealthServer};
 
 use crate::admin;
-use crate::config::{self, Bind, Config, FullConfig, Tls};
+use crate::config::{self, Bind, Config, Tls};
 use crate::forward_auth;
 use crate::grpc;
 use crate::json;
@@ -165,7 +165,6 @@ fn allow_open_files() {
 
 /// Binds the ports, starts the member and its servers, and drains them after a signal.
 ///
-/// `origin.complete` adds the settings that `Config` has no fields for, such as forward auth.
 /// `respond_for` lets this member answer the admin inquiries of its peers. The `exporters` serve or
 /// send envoyproxy/ratelimit's statistics. With `xds`, a management server pushes the rules.
 async fn serve(
@@ -179,15 +178,14 @@ async fn serve(
     let process = origin.process;
     let xds = Subscription::from_env(process).map_err(ServeError::Environment)?;
     let server = config.server.clone();
-    let full = origin.complete(config);
-    let mut envoy = envoy_gate(&full.config, process)?;
-    let mut admin = admin_gate(&full.config)?;
-    let mut json = json_gate(&full.config)?;
-    let mut auth = forward_auth_gate(&full)?;
+    let mut envoy = envoy_gate(&config, process)?;
+    let mut admin = admin_gate(&config)?;
+    let mut json = json_gate(&config)?;
+    let mut auth = forward_auth_gate(&config)?;
     // Unix socket files are removed when these guards drop, on every return path.
     let gates = [&mut envoy, &mut admin, &mut json, &mut auth];
     let _files = gates.map(|gate| gate.as_mut()?.take_file());
-    let member = Arc::new(Member::start_in(full, process)?);
+    let member = Arc::new(Member::start_in(config, process)?);
     member.runtime.respond_for(&member);
     let gates = [&envoy, &admin, &json, &auth].map(Option::as_ref);
     let exporters = crate::reference::Exporters::start(&member);
@@ -346,11 +344,11 @@ fn json_gate(config: &Config) -> Result<Option<Gate>, ServeError> {
     gate("json_bind", bind, bounds, tls).map(Some)
 }
 
-fn forward_auth_gate(full: &FullConfig) -> Result<Option<Gate>, ServeError> {
-    let Some(auth) = &full.state.forward_auth else {
+fn forward_auth_gate(config: &Config) -> Result<Option<Gate>, ServeError> {
+    let Some(auth) = &config.forward_auth else {
         return Ok(None);
     };
-    let bounds = Bounds::from(&full.config.server);
+    let bounds = Bounds::from(&config.server);
     let tls = certificates("forward_auth_tls", auth.tls.as_ref(), tls::HTTP)?;
     gate("forward_auth_bind", &auth.bind, bounds, tls).map(Some)
 }

@@ -5,11 +5,13 @@
 //! for the *pump* that moves counts between the two. There is a set for each rule. There is also a
 //! set for each time unit of *limit overrides*, the limits that requests state for themselves.
 
+use gabion::cluster::STANDALONE;
 use gabion::specs::TableSpecs;
+use gabion_driver::{ClusterId, size_tunables};
 use gabion_rule::RuleTable;
-use gabion_table::TableError;
+use gabion_table::{SubSpec, TableError};
 
-use crate::config::{Config, Gossip, Storage};
+use crate::config::{Config, Discovery, Gossip, Storage};
 use crate::memory::Memory;
 use crate::reference::Process;
 use crate::{Counters, overrides};
@@ -20,6 +22,9 @@ pub(crate) struct Prepared {
     pub(crate) config: Config,
     /// The rules, then the units of limit overrides.
     pub(crate) specs: TableSpecs,
+    /// The settings of the gossip thread, sized for the table. A state file needs that thread even
+    /// without a cluster.
+    pub(crate) driver: Option<Gossip>,
     /// An estimate of the memory that the member needs.
     pub(crate) memory: Memory,
 }
@@ -45,13 +50,48 @@ impl Prepared {
             }
             specs => specs?,
         };
-        let tunables = gossip.map(|gossip| &gossip.tunables);
+        let driver = driver(&config);
+        let tunables = driver.as_ref().map(|gossip| &gossip.tunables);
         let memory = Memory::of(storage.table_bytes, &config.rules, &specs.pump, tunables);
         Ok(Self {
             config,
             specs,
+            driver,
             memory,
         })
+    }
+}
+
+fn driver(config: &Config) -> Option<Gossip> {
+    let mut driver = match (&config.gossip, &config.state_file) {
+        (Some(gossip), _) => gossip.clone(),
+        (None, Some(_)) => standalone_driver(),
+        (None, None) => return None,
+    };
+    // Gossip also carries the counters of limit overrides, which requests state for themselves.
+    // `least` describes a rule's counters as replication sees them.
+    let overrides = overrides::pump_specs(overrides::cardinality(&config.storage));
+    let rules = config.rules.rules().iter().map(SubSpec::least);
+    let specs = Vec::from_iter(rules.chain(overrides));
+    let table_bytes = config.storage.table_bytes;
+    size_tunables(&mut driver.tunables, table_bytes, &specs, config.max_cells);
+    if config.gossip.is_none() {
+        driver.tunables.size_for_lone_member();
+    }
+    Some(driver)
+}
+
+/// Settings for a gossip thread that only saves the state file. It has no peers and binds no
+/// socket.
+fn standalone_driver() -> Gossip {
+    Gossip {
+        bind: STANDALONE,
+        cluster: ClusterId::from_hash(0),
+        keys: None,
+        key_secret: None,
+        tunables: gabion_node::Tunables::default(),
+        error_budget_ppm: None,
+        discovery: Discovery::default(),
     }
 }
 

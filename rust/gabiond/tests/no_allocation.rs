@@ -5,13 +5,13 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::sync::Arc;
 
+use gabion_admin::control::Registry;
 use gabion_driver::{ClusterClock, monotonic_ns};
 use gabion_rule::policy::parse_limits;
 use gabion_rule::{KeyHasher, Order, RuleTable, limiter_name};
 use gabion_server::config::{Answers, Observe, Storage, When};
 use gabion_server::engine::Engine;
 use gabion_server::observe::Observer;
-use gabion_server::orders::Known;
 use gabion_server::overrides;
 use gabion_server::policy::{Policy, PolicyParts};
 use gabion_server::protocol::{
@@ -69,7 +69,7 @@ fn engine() -> Engine {
         id: {capture: {from: path, pattern: \"/a/{}/*\"}}\n  \
         group: {lookup: {from: id, values: {one: acme, two: umbrella}}}\n";
     let read = parse_limits("test", rules).unwrap();
-    let orders = Arc::<Known>::default();
+    let orders = Arc::<Registry>::default();
     let limiter = limiter_name("d", "e");
     orders.take(Order::Era { limiter, era: 7 });
     let rules = RuleTable::with_attributes(read.rules, &read.attributes).unwrap();

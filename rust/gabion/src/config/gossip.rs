@@ -23,7 +23,7 @@ use crate::cluster::{Cluster, Peers, STANDALONE};
 use crate::settings::{Missing, SETTINGS, Syntax, Tuning};
 
 /// Gossip settings.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Gossip {
     /// Where the one UDP socket is bound.
     pub bind: SocketAddr,

@@ -72,25 +72,22 @@ pub fn file_of<T>(
 }
 
 /// Reads `exact_timeout_min` and `exact_timeout_max`, which bound how long a request under
-/// `pace: exact` waits for the member that owns its key. Returns `None` if neither is set.
+/// `pace: exact` waits for the member that owns its key.
 ///
 /// The wait is the minimum plus a multiple of the measured round-trip time, up to the maximum.
 /// Neither bound may be below 1 ms.
 ///
 /// If only one bound is set, it overrides a default of the other that conflicts with it.
-pub fn exact_timeout(map: &mut MapReader<'_, '_>, default_min_ns: u64) -> Option<Timeout> {
+pub fn exact_timeout(map: &mut MapReader<'_, '_>, default_min_ns: u64) -> Timeout {
     let [min_ns, max_ns] = ["exact_timeout_min", "exact_timeout_max"]
         .map(|key| map.duration_ns(key, 1_000_000..=Timeout::LONGEST_NS));
     if min_ns.zip(max_ns).is_some_and(|(min, max)| min > max) {
         let why = "it exceeds exact_timeout_max; lower it, or raise that";
         map.problem("exact_timeout_min", why);
     }
-    if min_ns.is_none() && max_ns.is_none() {
-        return None;
-    }
     let min_ns = min_ns.unwrap_or(default_min_ns);
     let max_ns = max_ns.unwrap_or(min_ns.max(Timeout::default().max_ns));
-    Some(Timeout::new(min_ns, max_ns))
+    Timeout::new(min_ns, max_ns)
 }
 
 /// Reads the state file's settings. A relative path starts at `base`. The state file keeps the

@@ -14,9 +14,7 @@ use gabion_rule::{Mode, RuleIdx, RuleTable};
 
 use super::mistakes::with_file_advice;
 use super::{ReferenceArgs, load, reference_process};
-use crate::config::{
-    Bind, Config, ForwardAuth, FullConfig, Purpose, WARNING, located_name, startup_settings,
-};
+use crate::config::{Bind, Config, Purpose, WARNING, located_name, startup_settings};
 use crate::reference::Alias;
 use crate::specs::Prepared;
 use gabion::runtime::changes;
@@ -67,11 +65,10 @@ impl Check {
             Purpose::Check
         };
         let loaded = load(file, directory, process, &self.how, purpose);
-        let full = loaded.map_err(|error| with_file_advice(file, error))?;
+        let config = loaded.map_err(|error| with_file_advice(file, error))?;
         if !self.expand {
-            full.check_counter_secret()?;
+            config.check_counter_secret()?;
         }
-        let FullConfig { config, state } = full;
         // This only validates the xDS variables, and opens no connection.
         crate::xds::Subscription::from_env(process)?;
         let checked = file.or(directory).unwrap_or(Path::new("environment"));
@@ -84,23 +81,22 @@ impl Check {
             } else {
                 load(Some(old), None, None, &self.how, Purpose::Inspect)?
             };
-            let old = prepare(before.config, old)?.config;
+            let old = prepare(before, old)?.config;
             // The changed settings that a reload cannot apply.
-            let restart = startup_settings(&old, &before.state)
-                .differences(&startup_settings(&config, &state));
+            let restart = startup_settings(&old).differences(&startup_settings(&config));
             return Ok(difference(&old, &config, &restart));
         }
         if let Some(expanded) = expanded {
             return Ok(expanded);
         }
         let mut lines = notes(&config);
-        lines.extend(masked_labels(&config.rules, state.disclosure));
+        lines.extend(masked_labels(&config.rules, config.observe.values));
         lines.extend(lookups(&config));
         // The receiver is the webhook to which events are sent.
         lines.extend(receiver_problem(&config.rules).map(|why| format!("warning: {why}")));
-        lines.extend(missing_directories(&config, state.forward_auth.as_deref()));
-        lines.extend(descriptions(&config.rules, state.disclosure));
-        if let Some(file) = &state.file {
+        lines.extend(missing_directories(&config));
+        lines.extend(descriptions(&config.rules, config.observe.values));
+        if let Some(file) = &config.state_file {
             lines.push(format!("state file: {}", file.path.display()));
         }
         lines.push(memory.to_string());
@@ -197,10 +193,8 @@ fn lookups(config: &Config) -> Vec<String> {
 
 /// Names the missing directories of Unix sockets. These are only warnings, since a service manager
 /// may create a directory when it starts gabiond.
-fn missing_directories<'c>(
-    config: &'c Config,
-    auth: Option<&'c ForwardAuth>,
-) -> impl Iterator<Item = String> + 'c {
+fn missing_directories(config: &Config) -> impl Iterator<Item = String> + '_ {
+    let auth = config.forward_auth.as_ref();
     let binds = [
         ("envoy_bind", config.envoy_bind.as_ref()),
         ("admin_bind", config.admin_bind.as_ref()),

@@ -102,7 +102,7 @@ impl Explain {
     fn of_configuration(&self) -> Result<(Value, Vec<Listed>), String> {
         let file = self.config.as_deref();
         let directory = self.reference.as_deref();
-        let full = load(
+        let mut config = load(
             file,
             directory,
             None,
@@ -110,8 +110,8 @@ impl Explain {
             crate::config::Purpose::Inspect,
         )?;
         // A rule can name an API key, so the list masks what `check` masks.
-        let described = descriptions(&full.config.rules, full.state.disclosure);
-        let rules = full.config.rules.rules().iter().zip(described);
+        let described = descriptions(&config.rules, config.observe.values);
+        let rules = config.rules.rules().iter().zip(described);
         let rules = Vec::from_iter(rules.map(|(rule, description)| Listed {
             name: rule.name.clone(),
             domain: rule.domain.clone(),
@@ -119,7 +119,7 @@ impl Explain {
             rule: description,
         }));
         // The temporary member must not load or write the real member's state file.
-        let mut config = full.without_state();
+        config.state_file = None;
         // Rules can consult lookups, which are lists of keys, so those are loaded first.
         for loaded in load_once(&config.rules, Sources::All) {
             for warning in loaded?.warnings {

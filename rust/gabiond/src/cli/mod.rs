@@ -16,7 +16,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-use crate::config::{FullConfig, LogFormat, Purpose, Variables, WARNING};
+use crate::config::{Config, LogFormat, Purpose, Variables, WARNING};
 
 pub mod check;
 pub mod client;
@@ -38,7 +38,6 @@ mod tls;
 pub mod top;
 mod usage;
 
-use crate::config::Config;
 use crate::reference::{Alias, Process};
 use crate::reload::Origin;
 pub use client::Member;
@@ -202,7 +201,7 @@ fn load(
     process: Option<&Process>,
     how: &ReferenceArgs,
     purpose: Purpose,
-) -> Result<FullConfig, String> {
+) -> Result<Config, String> {
     // Options become `GABION_*` variables, so they override the file and are validated like it.
     let mut variables = Variables::of_process();
     variables.purpose = purpose;
@@ -230,13 +229,13 @@ fn load(
         variables.set("GABION_ENVOY_BIND", REFERENCE_BIND);
     }
     let loaded = match file {
-        Some(path) => FullConfig::load(path, &variables),
-        None => FullConfig::without_file(&variables),
+        Some(path) => Config::load(path, &variables),
+        None => Config::without_file(&variables),
     };
     let mut config = loaded.map_err(|error| process.name_sources(error.to_string()))?;
-    config.config.notices.extend_from_slice(&process.notes);
+    config.notices.extend_from_slice(&process.notes);
     if has_default_port {
-        config.config.notices.push(format!(
+        config.notices.push(format!(
             "{WARNING}--reference listens on {REFERENCE_BIND}, which only this host reaches. For \
              an Envoy on another host or in another container, set GABION_ENVOY_BIND=0.0.0.0:8081"
         ));
@@ -357,7 +356,7 @@ impl Serve {
                 Purpose::Serve,
             )
         };
-        let mut origin = Origin::full(watched, Box::new(load));
+        let mut origin = Origin::new(watched, Box::new(load));
         origin.process = process;
         origin.load().map(|config| (origin, config))
     }

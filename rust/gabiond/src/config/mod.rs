@@ -6,13 +6,15 @@
 //!
 //! Loading has three steps: the file is parsed into a YAML tree, `env` inserts the variables into
 //! that tree, and `read` converts the tree to typed settings. The start, `gabiond check` and every
-//! reload all do this. A `FullConfig` is a `Config` together with further settings, such as the
-//! state file, in which counters survive a restart. They are separate because `Config` is released
-//! with public fields, and so cannot gain any.
+//! reload all do this.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
+use gabion::exact::Timeout;
+use gabion_driver::StateFile;
+use gabion_observe::masking::Disclosure;
 use gabion_rule::attributes::Attributes;
 use gabion_rule::policy::{FlagSpec, MapReader, Problems, yaml};
 use gabion_rule::{Rule, RuleTable};
@@ -32,7 +34,6 @@ mod reference;
 mod schema;
 mod shortfalls;
 mod startup;
-mod state;
 
 pub use crate::storage::Storage;
 pub use crate::tls::Tls;
@@ -49,8 +50,6 @@ pub(crate) use gabion_support::files::without_bom;
 pub use listen::{Bind, Server};
 pub use reference::{Directory, Reading, read_directory};
 pub(crate) use startup::startup_settings;
-pub use state::FullConfig;
-pub(crate) use state::StateSettings;
 
 /// The prefix of those [`Config::notices`] that mean that a limit may not be enforced.
 pub(crate) const WARNING: &str = "warning: ";
@@ -80,6 +79,8 @@ pub struct Config {
     pub admin_tls: Option<Tls>,
     /// TLS for the JSON port, if enabled.
     pub json_tls: Option<Tls>,
+    /// The forward-auth port, if enabled.
+    pub(crate) forward_auth: Option<Arc<ForwardAuth>>,
     /// The rules.
     pub rules: RuleTable,
     /// The attributes that are derived from a request before rules are matched.
@@ -94,6 +95,12 @@ pub struct Config {
     pub gossip: Option<Gossip>,
     /// The table's size and the request size limits.
     pub storage: Storage,
+    /// The most counts that gossip tracks; by default it follows from the table's size.
+    pub max_cells: Option<u32>,
+    /// The file in which counters survive a restart.
+    pub state_file: Option<StateFile>,
+    /// The range of the wait for a key's owner, under a rule with `pace: exact`.
+    pub exact_timeout: Timeout,
     /// Threads and seeds.
     pub runtime: Runtime,
     /// Log settings.
@@ -102,6 +109,8 @@ pub struct Config {
     pub observe: Observe,
     /// Trace export, if enabled.
     pub traces: Option<Traces>,
+    /// No traces are sent, even if an `OTEL_*` variable names a collector. Only the demo sets it.
+    pub(crate) never_traces: bool,
     /// The token that admin writes must present, if any.
     pub admin_token: Option<AdminToken>,
     /// The files and directories whose changes trigger a reload.
@@ -160,8 +169,8 @@ pub struct Observe {
     pub keys: bool,
     /// One in this many decisions is sampled.
     pub sample: u32,
-    /// Whether descriptor values are shown, perhaps with credentials masked, rather than hashed.
-    pub values_shown: bool,
+    /// Whether descriptor values are masked if they look like credentials, shown or hashed.
+    pub values: Disclosure,
     /// The most denials logged per rule per second; 0 logs none.
     pub denials_per_second: u16,
     /// How many rules get their own metric series.
@@ -175,7 +184,7 @@ impl Default for Observe {
         Self {
             keys: true,
             sample: limits::SAMPLE_DEFAULT,
-            values_shown: true,
+            values: Disclosure::default(),
             denials_per_second: limits::DENIALS_DEFAULT,
             rule_series: limits::RULE_SERIES_DEFAULT,
             value_series: limits::VALUE_SERIES_DEFAULT,
@@ -200,32 +209,6 @@ pub struct Runtime {
 }
 
 impl Config {
-    /// As [`FullConfig::load`], without the state file.
-    ///
-    /// # Errors
-    /// As [`FullConfig::load`].
-    pub fn load(path: &Path, variables: &Variables) -> Result<Config, ConfigError> {
-        FullConfig::load(path, variables).map(FullConfig::without_state)
-    }
-
-    /// As [`FullConfig::without_file`], without the state file.
-    ///
-    /// # Errors
-    /// As [`FullConfig::load`].
-    pub fn without_file(variables: &Variables) -> Result<Config, ConfigError> {
-        FullConfig::without_file(variables).map(FullConfig::without_state)
-    }
-
-    /// As [`FullConfig::parse`], without the state file.
-    ///
-    /// # Errors
-    /// As [`FullConfig::load`].
-    pub fn parse(name: &str, text: &str, variables: &Variables) -> Result<Config, ConfigError> {
-        FullConfig::parse(name, text, variables).map(FullConfig::without_state)
-    }
-}
-
-impl FullConfig {
     /// Reads a configuration file and applies the environment's overrides.
     ///
     /// A `.toml` file holds only rules, in the format for container registries that
@@ -251,25 +234,30 @@ impl FullConfig {
             purpose => purpose,
         };
         let mut config = Self::from_tree(&name, base, root, variables, purpose)?;
-        config.config.watched.push(path.to_owned());
+        config.watched.push(path.to_owned());
         Ok(config)
     }
 
     /// Builds a configuration from environment variables alone, which must say where the rules are.
     ///
     /// # Errors
-    /// As [`FullConfig::load`].
+    /// As [`Config::load`].
     pub fn without_file(variables: &Variables) -> Result<Self, ConfigError> {
         Self::parse("no configuration file", "", variables)
     }
 
-    /// Reads a configuration from text, as [`FullConfig::load`] does from a file.
+    /// Reads a configuration from text, as [`Config::load`] does from a file.
     ///
     /// # Errors
-    /// As [`FullConfig::load`].
+    /// As [`Config::load`].
     pub fn parse(name: &str, text: &str, variables: &Variables) -> Result<Self, ConfigError> {
         let root = yaml::parse(name, text).map_err(ConfigError::Faults)?;
         Self::from_tree(name, Path::new(""), root, variables, variables.purpose)
+    }
+
+    /// Checks that a member would not start the quotas in its state file again.
+    pub(crate) fn check_counter_secret(&self) -> Result<(), String> {
+        gabion::config::check_counter_secret(self.gossip.as_ref(), self.state_file.as_ref())
     }
 
     /// `name` stands for the file in errors, and relative paths start at `base`.

@@ -12,10 +12,10 @@ use gabion_rule::policy::MapReader;
 use super::{Log, LogFormat, Observe, Traces};
 use crate::limits;
 
-pub(super) fn read(map: &mut MapReader<'_, '_>) -> (Log, Observe, Disclosure, Option<Traces>) {
-    let (mut observe, disclosure) = observe(map);
+pub(super) fn read(map: &mut MapReader<'_, '_>) -> (Log, Observe, Option<Traces>) {
+    let mut observe = observe(map);
     let log = log(map, &mut observe);
-    (log, observe, disclosure, traces(map))
+    (log, observe, traces(map))
 }
 
 /// Reads the section `log`. `log.denials` is stored in `observe`.
@@ -34,19 +34,17 @@ fn log(map: &mut MapReader<'_, '_>, observe: &mut Observe) -> Log {
 }
 
 /// The section `observe`.
-fn observe(map: &mut MapReader<'_, '_>) -> (Observe, Disclosure) {
+fn observe(map: &mut MapReader<'_, '_>) -> Observe {
     let mut observe = Observe::default();
     let Some(mut map) = map.map("observe") else {
-        return (observe, Disclosure::default());
+        return observe;
     };
     observe.keys = map.bool("keys").unwrap_or(observe.keys);
     if let Some(every) = map.u64_in("sample", 1..=u64::from(limits::SAMPLE_MAX)) {
         observe.sample = u32::try_from(every).unwrap_or(limits::SAMPLE_MAX);
     }
     let word = map.word("values", &Disclosure::WORDS);
-    let disclosure = word.and_then(Disclosure::from_word).unwrap_or_default();
-    // `Observe` is released and cannot hold the third choice, so `disclosure` is returned too.
-    observe.values_shown = disclosure != Disclosure::Hashed;
+    observe.values = word.and_then(Disclosure::from_word).unwrap_or_default();
     if let Some(rules) = map.u64_in("rule_series", 0..=limits::RULE_SERIES_MAX as u64) {
         observe.rule_series = usize::try_from(rules).unwrap_or(limits::RULE_SERIES_MAX);
     }
@@ -54,7 +52,7 @@ fn observe(map: &mut MapReader<'_, '_>) -> (Observe, Disclosure) {
         observe.value_series = usize::try_from(values).unwrap_or(limits::VALUE_SERIES_MAX);
     }
     map.finish();
-    (observe, disclosure)
+    observe
 }
 
 /// The section `traces`; `None` when it names no endpoint.

@@ -20,18 +20,19 @@ use gabion_rule::attributes::Attributes;
 use gabion_rule::policy::{MapReader, Policy, Problems};
 use gabion_rule::{Mode, Rule, RuleTable};
 use gabion_support::files;
-use gabion_table::SubSpec;
 
 use super::answers::answers;
 use super::binds::{Binds, Purpose};
-use super::state::{self, FullConfig, StateSettings};
 use super::{
-    Config, Gossip, Runtime, Storage, Variables, WARNING, forward_auth, listen, observe, reference,
+    Config, Runtime, Storage, Variables, WARNING, forward_auth, listen, observe, reference,
     shortfalls,
 };
+use crate::limits;
 use crate::options::{Files, source_variable};
-use crate::{limits, overrides};
 
+/// The default of the shortest wait for the owner of an exact key. On a LAN, a request whose owner
+/// is silent can then be decided locally within Envoy's default timeout of 20 ms.
+const EXACT_TIMEOUT_MIN_NS: u64 = 15_000_000;
 const MS_NS: u64 = 1_000_000;
 const HOUR_NS: u64 = 3_600_000 * MS_NS;
 
@@ -49,7 +50,7 @@ pub(super) fn config(
     mut notices: Vec<String>,
     variables: &Variables,
     purpose: Purpose,
-) -> Option<FullConfig> {
+) -> Option<Config> {
     let xds = variables.xds.as_ref();
     let binds = Binds::read(&mut map, purpose, &mut notices);
     let server = listen::server(&mut map);
@@ -58,8 +59,8 @@ pub(super) fn config(
     let json_tls = listen::tls(&mut map, "json_tls");
     let drain_ns = map.duration_ns("drain_timeout", 0..=nanoseconds(limits::DRAIN_MAX));
     let answers = answers(&mut map);
-    let (log, observe, disclosure, traces) = observe::read(&mut map);
-    let (policy, mut watched) = policy(&mut map, base, xds, disclosure, problems, &mut notices);
+    let (log, observe, traces) = observe::read(&mut map);
+    let (policy, mut watched) = policy(&mut map, base, xds, observe.values, problems, &mut notices);
     let storage = storage(
         &mut map,
         base,
@@ -70,8 +71,7 @@ pub(super) fn config(
     let admin_token = admin_token(&mut map, &mut watched);
     let discovery = discovery(&mut map, storage.tuning.peers_max);
     let gossip = gossip(&mut map, discovery, &mut notices, &mut watched);
-    let (gossip, mut state) = storage.driver(gossip, &policy.rules);
-    state.exact_timeout = gabion::config::exact_timeout(&mut map, state::EXACT_TIMEOUT_MIN_NS);
+    let exact_timeout = gabion::config::exact_timeout(&mut map, EXACT_TIMEOUT_MIN_NS);
     check_ordinal(&policy.rules, runtime.member_place, &map);
     let rules = rule_table(&map, policy.rules, &policy.attributes, problems);
     // Warnings about rules that will not work as written in gabiond.
@@ -83,10 +83,8 @@ pub(super) fn config(
         problems,
         &mut notices,
     );
-    state.disclosure = disclosure;
-    state.forward_auth = auth.map(Arc::new);
     map.finish();
-    let config = Config {
+    Some(Config {
         envoy_bind: binds.envoy,
         admin_bind: binds.admin,
         json_bind: binds.json,
@@ -94,6 +92,7 @@ pub(super) fn config(
         tls,
         admin_tls,
         json_tls,
+        forward_auth: auth.map(Arc::new),
         rules: rules?,
         attributes: policy.attributes,
         flags: policy.flags,
@@ -101,6 +100,10 @@ pub(super) fn config(
         drain_timeout: drain_ns.map_or(limits::DRAIN_DEFAULT, Duration::from_nanos),
         gossip,
         storage: storage.settings,
+        max_cells: storage.tuning.max_cells,
+        state_file: storage.state_file,
+        exact_timeout,
+        never_traces: false,
         runtime,
         log,
         observe,
@@ -108,8 +111,7 @@ pub(super) fn config(
         admin_token,
         watched,
         notices,
-    };
-    Some(FullConfig { config, state })
+    })
 }
 
 fn admin_token(
@@ -217,46 +219,6 @@ struct StorageRead {
     /// The capacities of gossip, in counts and in peers.
     tuning: Tuning,
     state_file: Option<StateFile>,
-}
-
-impl StorageRead {
-    /// The settings of the *driver*, the background thread that gossips and saves the state file. A
-    /// state file needs a driver even without gossip.
-    fn driver(&self, gossip: Option<Gossip>, rules: &[Rule]) -> (Option<Gossip>, StateSettings) {
-        let file = self.state_file.clone();
-        let standalone = gossip.is_none() && file.is_some();
-        let driver = if standalone {
-            Some(state::standalone_driver())
-        } else {
-            gossip
-        };
-        let mut sized = driver.map(|driver| self.size(driver, rules));
-        if standalone && let Some(driver) = &mut sized {
-            driver.tunables.size_for_lone_member();
-        }
-        let state = StateSettings {
-            file,
-            standalone,
-            ..StateSettings::default()
-        };
-        (sized, state)
-    }
-
-    /// Sets how many counts gossip may hold: `max_cells`, or the default for the table's size.
-    fn size(&self, mut gossip: Gossip, rules: &[Rule]) -> Gossip {
-        // Gossip also carries the counters of limit overrides, which requests state for themselves.
-        // `least` describes a rule's counters as replication sees them.
-        let overrides = overrides::pump_specs(overrides::cardinality(&self.settings));
-        let specs: Vec<SubSpec> = rules.iter().map(SubSpec::least).chain(overrides).collect();
-        let table_bytes = self.settings.table_bytes;
-        gabion_driver::size_tunables(
-            &mut gossip.tunables,
-            table_bytes,
-            &specs,
-            self.tuning.max_cells,
-        );
-        gossip
-    }
 }
 
 fn storage(

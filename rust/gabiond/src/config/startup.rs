@@ -8,18 +8,11 @@ use std::fmt::Debug;
 
 use gabion::config::member::StartupSettings;
 
-use crate::config::{Config, Runtime, StateSettings};
+use crate::config::{Config, Runtime};
 
 /// Records each such setting as its debug text, which is enough to compare two configurations.
-pub(crate) fn startup_settings(config: &Config, state: &StateSettings) -> StartupSettings {
-    // A member without a cluster still has a `Config::gossip` if it has a state file, since the
-    // gossip thread saves that file. The operator did not configure it, so it is ignored.
-    let gossip = if state.standalone {
-        None
-    } else {
-        config.gossip.as_ref()
-    };
-    let auth = state.forward_auth.as_ref();
+pub(crate) fn startup_settings(config: &Config) -> StartupSettings {
+    let auth = config.forward_auth.as_ref();
     let runtime = Runtime {
         member_place: None, // a reload applies this one
         ..config.runtime.clone()
@@ -37,10 +30,10 @@ pub(crate) fn startup_settings(config: &Config, state: &StateSettings) -> Startu
         ("drain_timeout", &config.drain_timeout),
         ("runtime", &runtime),
         ("log", &config.log),
-        ("observe", &(&config.observe, state.disclosure)),
+        ("observe", &config.observe),
         ("traces", &config.traces),
     ];
-    let mut all = StartupSettings::new(gossip, state.file.as_ref());
+    let mut all = StartupSettings::new(config.gossip.as_ref(), config.state_file.as_ref());
     for (name, value) in own {
         all = all.with(name, format!("{value:?}"));
     }

@@ -104,20 +104,16 @@ impl Default for Observer {
 impl Observer {
     /// Creates an observer that exports no traces.
     pub fn new(settings: &Observe) -> Self {
+        let values_shown = settings.values != Disclosure::Hashed;
+        let mut samples = Samples::private(settings.sample, values_shown, settings.keys);
+        if settings.values == Disclosure::Shown {
+            samples.formatter = settings.values.formatter();
+        }
         Self {
-            samples: Samples::private(settings.sample, settings.values_shown, settings.keys),
+            samples,
             denials: Denials::new(settings.denials_per_second),
             traces: None,
         }
-    }
-
-    /// Stops masking credentials if the setting says so. `new` has already chosen between masked
-    /// and hashed values.
-    pub(crate) fn disclosing(mut self, disclosure: Disclosure) -> Self {
-        if disclosure == Disclosure::Shown {
-            self.samples.formatter = disclosure.formatter();
-        }
-        self
     }
 
     /// Sets the trace exporter.

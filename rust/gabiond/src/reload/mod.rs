@@ -17,7 +17,7 @@ use gabion_observe::events::Event;
 use gabion_support::heap;
 use gabion_support::watch::Watch;
 
-use crate::config::{Config, FullConfig, StateSettings};
+use crate::config::Config;
 use crate::limits::{CHANGES_LOGGED, WATCH_EVERY, WATCH_TIME_PART};
 use crate::logging::RELOAD_TARGET;
 use crate::member::Member;
@@ -29,16 +29,11 @@ use crate::systemd;
 /// Reads the configuration from the same sources as at start-up. An error lists every problem.
 pub type Load = Box<dyn Fn() -> Result<Config, String> + Send>;
 
-/// As `Load`, with the settings that the public `Config` has no fields for.
-type LoadFull = Box<dyn Fn() -> Result<FullConfig, String> + Send>;
-
 /// Where a configuration comes from.
 pub struct Origin {
-    load: LoadFull,
+    load: Load,
     /// Polls the configuration's files for changes.
     watch: Watch,
-    /// The state file settings of the configuration that was loaded last.
-    state: StateSettings,
     /// Set if the process is configured by the environment variables of envoyproxy/ratelimit, which
     /// gabiond can replace.
     pub(crate) process: Option<&'static Process>,
@@ -48,20 +43,7 @@ impl Origin {
     /// Create it before the first read of the configuration, so that no change is missed. `watched`
     /// holds the paths known so far; each load replaces them with those of the configuration.
     pub fn new(watched: Vec<PathBuf>, load: Load) -> Self {
-        Self::full(watched, Box::new(move || load().map(FullConfig::from)))
-    }
-
-    /// Rejoins a `Config` from `load` with the settings that it has no fields for, such as the
-    /// state file.
-    pub(crate) fn complete(&self, config: Config) -> FullConfig {
-        let state = self.state.clone();
-        FullConfig { config, state }
-    }
-
-    /// As `Origin::new`, for a function that also reads the state file's settings.
-    pub(crate) fn full(watched: Vec<PathBuf>, load: LoadFull) -> Self {
         Self {
-            state: StateSettings::default(),
             process: None,
             load,
             watch: Watch::new(watched),
@@ -73,9 +55,8 @@ impl Origin {
     /// # Errors
     /// Every problem in the configuration.
     pub fn load(&mut self) -> Result<Config, String> {
-        let full = (self.load)()?;
-        full.check_counter_secret()?;
-        let FullConfig { mut config, state } = full;
+        let mut config = (self.load)()?;
+        config.check_counter_secret()?;
         let xds = self.process.and_then(|p| p.options.xds.as_ref());
         if xds.is_some_and(|xds| xds.files.load().is_none()) {
             // No rules have come from the xDS server yet. Without counters for the limits that
@@ -83,7 +64,6 @@ impl Origin {
             // copying the peers' counts, which would both skip the counts of unknown rules.
             config.storage.override_cardinality = Some(0);
         }
-        self.state = state;
         self.watch.set_paths(&config.watched);
         Ok(config)
     }
@@ -189,8 +169,7 @@ impl Reloader {
     fn load_and_apply(&mut self, member: &Member, since: Instant) -> Result<Applied, String> {
         let config = self.origin.load()?;
         let read_in = since.elapsed();
-        let full = self.origin.complete(config);
-        let mut applied = member.apply_full(full).map_err(|error| error.to_string())?;
+        let mut applied = member.apply(config).map_err(|error| error.to_string())?;
         applied.took += read_in;
         Ok(applied)
     }

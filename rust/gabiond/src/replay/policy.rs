@@ -24,7 +24,7 @@ use gabion_rule::{
 use serde_json::json;
 
 use super::log::{ClientFrom, is_address, is_forwarded, nginx_variable};
-use crate::config::{FullConfig, Variables, WARNING, lines};
+use crate::config::{Config, Variables, WARNING, lines};
 
 /// The option of `client_address` that trusts the networks in which balancers usually are.
 pub(super) const PRIVATE_PROXIES: &str =
@@ -200,8 +200,8 @@ impl Policy {
         // Rules with `pace: strict` divide their limit among members, and do not load unless this
         // member has an ordinal.
         variables.set("GABION_RUNTIME_MEMBER_PLACE", "0");
-        let loaded = FullConfig::load(path, &variables);
-        let config = loaded.map_err(|error| error.to_string())?.config;
+        let loaded = Config::load(path, &variables);
+        let config = loaded.map_err(|error| error.to_string())?;
         let mut rules = config.rules.rules().to_vec();
         let domains = BTreeSet::from_iter(rules.iter().map(|rule| rule.domain.clone()));
         rules.retain(|rule| domain.is_none_or(|domain| rule.domain == domain));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::{ServeError, admin_gate, announce, json_gate, serve_http, write_logs};
-use crate::config::FullConfig;
+use crate::config::Config;
 use crate::member::Member;
 use crate::{admin, json};
 
@@ -19,11 +19,11 @@ pub(crate) struct Embedded {
 }
 
 impl Embedded {
-    pub(crate) async fn start(full: FullConfig) -> Result<Self, ServeError> {
-        let admin = admin_gate(&full.config)?;
-        let json = json_gate(&full.config)?;
-        let body_bytes = full.config.server.max_request_bytes;
-        let member = Arc::new(Member::start_full(full)?);
+    pub(crate) async fn start(config: Config) -> Result<Self, ServeError> {
+        let admin = admin_gate(&config)?;
+        let json = json_gate(&config)?;
+        let body_bytes = config.server.max_request_bytes;
+        let member = Arc::new(Member::start(config)?);
         member.runtime.respond_for(&member);
         announce(&member, [None, admin.as_ref(), json.as_ref(), None], None).await?;
         tokio::spawn(write_logs(Arc::clone(&member)));

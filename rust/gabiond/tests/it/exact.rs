@@ -1,7 +1,7 @@
 //! `pace: exact` in running members: parked calls, reports of responses, lapses and settings.
 
 use futures_util::future::join_all;
-use gabion_server::config::{FullConfig, Variables};
+use gabion_server::config::{Config, Variables};
 use gabion_server::protocol::RateLimitService as _;
 use gabion_server::{service::Service, snapshot};
 use tokio::task::JoinHandle;
@@ -126,8 +126,8 @@ fn any_member_takes_the_report_of_a_response() {
 
 #[tokio::test]
 async fn the_tonic_service_asks_owners_and_the_synchronous_one_does_not() {
-    let config = FullConfig::parse("g", &format!("{PATIENT}{RULES}"), &Variables::default());
-    let member = gabion_server::member::Member::start_full(config.unwrap()).unwrap();
+    let config = Config::parse("g", &format!("{PATIENT}{RULES}"), &Variables::default());
+    let member = gabion_server::member::Member::start(config.unwrap()).unwrap();
     let service = Service::new(member.engine().clone());
     let granted = || snapshot::of(&member)["exact"]["decisions"]["granted"].clone();
     assert_eq!(service.decide(&call("d k=a")).unwrap().overall_code(), OK);

@@ -1,6 +1,6 @@
 //! Listeners that are off, the demand for `envoy_bind`, and `false` for `off`.
 
-use gabion_server::config::{FullConfig, Variables};
+use gabion_server::config::{Config, Variables};
 
 use crate::common::*;
 
@@ -106,7 +106,7 @@ fn false_means_off_in_every_setting_that_takes_off() {
             .rsplit('.')
             .fold(word.to_owned(), |value, key| format!("{{{key}: {value}}}"));
         let text = format!("{RULES}{}\n", &setting[1..setting.len() - 1]);
-        let config = FullConfig::parse("g.yaml", &text, &Variables::default());
+        let config = Config::parse("g.yaml", &text, &Variables::default());
         format!("{:?}", config.expect(&text))
     };
     let manual = source("docs/reference/configuration.md");

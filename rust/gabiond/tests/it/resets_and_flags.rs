@@ -1,11 +1,11 @@
 //! The effect of resets and flags on decisions, standalone and in a cluster.
 
 use crate::common::*;
+use gabion_admin::api::commands::CommandError;
 use gabion_driver::OrderError;
 use gabion_node::Reach;
 use gabion_rule::Share;
 use gabion_server::member::Member;
-use gabion_server::orders::OrderFailure;
 
 const RULES: &str = "flags: {new: {default: off}, some: {default: 30%}}\nlimits:\n\
     - {name: a, domain: d, limiter: l, rate: 3r/d, descriptors: [{key: k}]}\n\
@@ -42,7 +42,7 @@ async fn unknown_names_change_nothing_and_get_a_suggestion() {
     let member = in_process(RULES);
     member.admits("d k=x");
     let error = member.reset_limiter("pars", None).await.unwrap_err();
-    assert!(matches!(error, OrderFailure::NoLimiter { .. }));
+    assert!(matches!(error, CommandError::NoLimiter { .. }));
     assert!(error.to_string().ends_with("did you mean part?"), "{error}");
     let error = member.reset_limiter("l", Some("z")).await.unwrap_err();
     assert!(error.to_string().contains("no rule of domain z"), "{error}");
@@ -140,7 +140,7 @@ async fn a_flag_reaches_all_members_with_or_without_a_gossip_key() {
     wait_for("b follows", || b.flags()[0].set == Some(Share::ON));
     a.leave(PATIENCE);
     let error = a.reset_limiter("l", None).await.unwrap_err();
-    assert_eq!(error, OrderFailure::Gossip(OrderError::NotRunning));
+    assert_eq!(error, CommandError::Gossip(OrderError::NotRunning));
 }
 
 #[test]

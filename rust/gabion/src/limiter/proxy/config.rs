@@ -111,7 +111,7 @@ impl Config {
             refused_part: None,
             table_bytes,
             tuning,
-            exact_timeout: config::exact_timeout(map, timeout.min_ns).unwrap_or(timeout),
+            exact_timeout: config::exact_timeout(map, timeout.min_ns),
             ordinal,
             notices,
             watched,

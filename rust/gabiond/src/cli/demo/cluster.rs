@@ -7,7 +7,7 @@ use gabion::KeyRing;
 
 use super::{Fallible, LIMIT, MEMBERS};
 use crate::cli::keygen::new_keys;
-use crate::config::{Bind, FullConfig, Variables};
+use crate::config::{Bind, Config, Variables};
 use crate::member::{Member, State};
 use crate::server::embedded::Embedded;
 
@@ -57,7 +57,7 @@ impl Cluster {
         for (one, own) in members.iter().zip(&ports) {
             let all = ports.iter().map(|ports| ports.gossip);
             let peers = Vec::from_iter(all.filter(|peer| *peer != own.gossip));
-            one.member.apply_full(configuration(&keys, &peers)?)?;
+            one.member.apply(configuration(&keys, &peers)?)?;
         }
         let cluster = Self { members, ports };
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, cluster.connected()).await;
@@ -81,7 +81,7 @@ fn is_connected(member: &Member) -> bool {
 }
 
 /// One member's configuration, on which the environment has no effect.
-fn configuration(keys: &str, peers: &[SocketAddr]) -> Fallible<FullConfig> {
+fn configuration(keys: &str, peers: &[SocketAddr]) -> Fallible<Config> {
     let peers = Vec::from_iter(peers.iter().map(|peer| format!("'{peer}'"))).join(", ");
     // The window slides. A fixed window could end during the report's traffic, and admit the limit
     // twice.
@@ -98,10 +98,10 @@ limits:
 - {{name: per-user, domain: api, descriptors: [{{key: user}}], rate: {LIMIT}r/m, bucket: 5s}}
 "
     );
-    let mut full = FullConfig::parse("demo", &text, &Variables::default())?;
-    if let Some(gossip) = &mut full.config.gossip {
+    let mut config = Config::parse("demo", &text, &Variables::default())?;
+    if let Some(gossip) = &mut config.gossip {
         gossip.keys = Some(KeyRing::parse(keys)?);
     }
-    full.state.never_traces = true;
-    Ok(full)
+    config.never_traces = true;
+    Ok(config)
 }
