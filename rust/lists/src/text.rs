@@ -5,13 +5,13 @@
 //! list. A *tier* is a value such as `pro` that selects one of a rule's limits.
 //!
 //! Lists come from databases, spreadsheets and publishers, and no setting names their format. So
-//! [`parse`] recognises it: [`rows`] splits a text into fields, [`header`] finds the columns, and
-//! [`table`] or [`json`] gives each key with its value to [`collect`], which builds the entries.
+//! [`parse`] recognises it: [`rows`] splits a text into fields, [`header`] finds the header,
+//! [`columns`] assigns its columns, and [`table`] or [`json`] gives each key with its value to
+//! [`collect`], which builds the entries.
 //!
 //! The header row, or else the first line with several fields, sets the separator for the whole
-//! text. The header and the lookup's settings choose the columns. The first row of data can only
-//! rule out a guess; [`header`] has those rules. A follower also compares a table's columns with
-//! those of the last version, and refuses it if the column of the keys has gone.
+//! text. The names that the lookup gives choose the columns, and a table that they leave ambiguous
+//! is refused. A follower also refuses a table that has lost the last version's column of keys.
 //!
 //! A row that could be read in two ways gets a remark (see [`remarks`]). A row that cannot be read
 //! is a [`RowError`], and the text is then refused as a whole. Errors have the row's number but
@@ -20,8 +20,11 @@
 
 mod addresses;
 mod collect;
+mod columns;
+mod extent;
 mod header;
 mod json;
+mod names;
 mod network_rows;
 mod remarks;
 mod rows;

@@ -604,6 +604,12 @@ impl Checker {
         Some(self.readers.iter().any(|reader| reader.has_tier(value)))
     }
 
+    /// Whether a value is a tier of some rule, or differs from such a tier only in case.
+    pub fn has_tier_in_any_case(&self, value: &[u8]) -> bool {
+        let mut tiers = self.readers.iter().flat_map(|reader| &reader.tiers);
+        tiers.any(|tier| tier.eq_ignore_ascii_case(value))
+    }
+
     /// Checks that every rule can use a value.
     ///
     /// # Errors

@@ -84,8 +84,10 @@ fn check_reports_a_bad_line() {
     report.assert_contains("plans:3: it has 3 fields");
     files.replace("plans", "id,user,plan\n1,ann,5\n");
     let report = check(&config("file: DIR/plans", &files)).unwrap();
-    report.assert_contains(r#"note: lookup plan: line 2 maps "1" to "5""#);
-    report.assert_contains("from column id, not user; set key_column");
+    report.assert_contains(r#"note: lookup plan: line 2 maps "ann" to "5""#);
+    files.replace("plans", "id,user_id,plan\n1,ann,5\n");
+    let report = check(&config("file: DIR/plans", &files)).unwrap();
+    report.assert_contains("plans:1: its keys could be in column id or user_id; set key_column");
     let error = check(&config("file: a, entries: prefixes", &files)).unwrap_err();
     error.assert_contains("entries: it is no JSONPath");
     let error = check(&config("file: a, every: 1s", &files)).unwrap_err();

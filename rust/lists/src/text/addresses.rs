@@ -23,6 +23,13 @@ pub(super) fn is_network(text: &[u8]) -> bool {
     parts.next().and_then(address).is_some()
 }
 
+/// Whether a field is a network, or may be a mistyped one such as `10.0.0.300`.
+pub(super) fn resembles_network(text: &[u8]) -> bool {
+    let parts = text.split(|byte| *byte == b'.');
+    let numbers = parts.filter(|part| part.iter().any(u8::is_ascii_digit));
+    is_network(text) || numbers.count() >= 4 || text.windows(2).any(|pair| pair == b"::")
+}
+
 /// The prefix length of a netmask: 20 for `255.255.240.0`. It must start with 255, so that an
 /// ordinary address such as `192.0.0.0` is not taken for one.
 pub(super) fn netmask_length(text: &[u8]) -> Option<u32> {

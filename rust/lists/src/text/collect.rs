@@ -16,7 +16,8 @@ use gabion_observe::masking::MASK;
 use gabion_observe::sampling::text::is_unprintable;
 use gabion_rule::lists::{BARE_VALUE, BadLine, Builder};
 
-use super::header::{Header, position};
+use super::header::Header;
+use super::names::position;
 use super::remarks::{Remark, Remarks};
 use super::{Account, Format, Parsed, RowError, Unit, addresses};
 
@@ -95,12 +96,12 @@ impl<'f> Collector<'f> {
     pub(super) fn note_columns(&mut self, header: &Header) {
         let names = header.names.iter().map(Vec::as_slice);
         match position(names, &self.format.from) {
-            Some(key) if key == header.key => {
+            Some(key) if key == header.columns.key => {
                 let others = (0..header.names.len()).filter(|column| *column != key);
                 self.account.other_columns = others.map(|column| header.name(column)).collect();
             }
             None if self.format.key_column.is_none() => {
-                self.account.guessed_key_column = Some(header.name(header.key));
+                self.account.guessed_key_column = Some(header.name(header.columns.key));
             }
             _ => {}
         }

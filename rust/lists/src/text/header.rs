@@ -1,96 +1,33 @@
-//! Finds the header row of a table, and in it the columns of the keys and the values. spec: lkp-5
+//! Finds the header of a table, by the names that the lookup gives. spec: lkp-5
 //!
-//! The table is the list of a *lookup*, which maps a request's attribute to a value. The setting
-//! `from` names that attribute, so a lookup `plan` with `from: user` expects the header
-//! `user,plan`. Operators export such tables from many tools, so other headers are accepted by the
-//! rules below. `is_only_tested` means that rules only ask whether a key is listed, and never read
-//! its value.
+//! The header is the first of 12 lines that names the columns which the settings ask for, such as
+//! `user,plan` for a lookup `plan` with `from: user`. Lines before the header are titles.
 //!
-//! The header is the first of 12 lines that names the columns which the settings ask for; lines
-//! before it are titles. Failing that, it is the first line, if that has the words that headers
-//! usually have. Otherwise the text has no header.
-//!
-//! The settings `key_column` and `column` name the columns. Without them:
-//!
-//! - The keys are in the first column, unless that has the values or no name. They are then in the
-//!   column that is named like `from`.
-//! - A list of networks has its keys in the first column that is named like `from` or like an
-//!   address. The next column can have their masks or the last addresses of ranges.
-//! - The values are in the column that is named like the lookup, or else in the one after the keys.
-//!
-//! Names decide, and the first row of data can only rule out a guess. For example, `ip_count` does
-//! not have the keys if only the first field is an address, and `length` or `end_date` has values
-//! if its field is no mask or address.
-//!
-//! `has_networks` means that the keys are addresses and networks. `Row::filled` is a row's number
-//! of fields without the empty ones at its end.
+//! Failing that, the first line is a header if it names one of the two columns, or if it cannot be
+//! an entry. Any other first line is an entry. That does little harm to a header which was not
+//! recognised, since it only adds a key that no request has.
 
+use super::collect::is_null;
+use super::columns::Columns;
+use super::names::{is_any, position};
 use super::rows::{Csv, Line, Lines, Row, Separator};
 use super::{Format, addresses};
 
 /// How many lines, other than comments, are searched for the header.
 const TITLE_LINES_MAX: usize = 12;
+/// How many rows a [`Sample`] has at most.
+const SAMPLE_ROWS_MAX: usize = 100;
 const DELIMITERS: [u8; 4] = *b"\t,;|";
 
-/// The usual names for a column of values, besides the lookup's name.
-const VALUE_WORDS: [&str; 12] = [
-    "value",
-    "plan",
-    "tier",
-    "limit",
-    "rate",
-    "quota",
-    "group",
-    "seats",
-    "concurrency",
-    "reason",
-    "comment",
-    "name",
-];
-/// The value words that can also name a column of keys.
-const LABEL_WORDS: [&str; 2] = ["name", "group"];
-/// The names of columns that only remark on a key.
-const REMARK_WORDS: [&str; 5] = ["reason", "comment", "note", "notes", "description"];
-/// A column of networks has one of these words in its name.
-const NETWORK_WORDS: [&str; 12] = [
-    "network", "networks", "net", "cidr", "ip", "ipv4", "ipv6", "address", "addr", "prefix",
-    "subnet", "range",
-];
-/// Words in the names of the columns with the two ends of a range.
-const FIRST_WORDS: [&str; 4] = ["first", "start", "begin", "from"];
-const LAST_WORDS: [&str; 4] = ["last", "end", "stop", "to"];
-/// Words in the name of a column with a netmask or a prefix length.
-const MASK_WORDS: [&str; 5] = ["mask", "netmask", "bits", "cidr", "prefix"];
-/// These may mean a prefix length, but also the length of a ban.
-const LENGTH_WORDS: [&str; 2] = ["length", "len"];
-
-/// What the column after the keys adds to an address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Extent {
-    /// The key is the first address of a range, and this is the last.
-    LastAddress,
-    /// A netmask or a prefix length.
-    Mask,
-}
-
-/// A header row, and the roles of its columns. Columns are numbered from 0.
+/// The header of a table.
 pub(super) struct Header {
     /// The number of its line.
     pub(super) line: u32,
     pub(super) separator: Separator,
     pub(super) names: Vec<Vec<u8>>,
-    /// The column of the keys.
-    pub(super) key: usize,
-    /// Set if the column after the keys is a part of them.
-    pub(super) extent: Option<Extent>,
-    /// The column of the values; `None` if the keys are bare.
-    pub(super) value: Option<usize>,
-    /// Whether `column` or the lookup's name has selected that column, rather than a guess.
-    pub(super) is_value_named: bool,
-    /// Whether a row without a value is listed all the same.
-    pub(super) is_value_optional: bool,
-    /// Another column that may be meant to have the keys, for a warning.
-    pub(super) other_key: Option<usize>,
+    pub(super) columns: Columns,
+    /// Whether it has none of the lookup's names, and is a header only because it is no entry.
+    pub(super) is_inferred: bool,
 }
 
 impl Header {
@@ -99,68 +36,52 @@ impl Header {
     }
 }
 
-/// A name in lower case, with only its letters and digits.
-fn normalized(name: &[u8]) -> String {
-    let name = String::from_utf8_lossy(name).to_lowercase();
-    name.chars().filter(|c| c.is_alphanumeric()).collect()
+/// Why the header or its columns cannot be found.
+pub(super) struct HeaderError {
+    pub(super) line: u32,
+    pub(super) why: String,
 }
 
-/// The column with a name, such as `Customer ID` for `customer_id`. A name that differs only in
-/// case is preferred to one that also differs in punctuation.
-pub(super) fn position<'n>(
-    names: impl Iterator<Item = &'n [u8]> + Clone,
-    name: &str,
-) -> Option<usize> {
-    let exact = names
-        .clone()
-        .position(|column| column.eq_ignore_ascii_case(name.as_bytes()));
-    exact.or_else(|| {
-        let name = normalized(name.as_bytes());
-        names
-            .clone()
-            .position(|column| !name.is_empty() && normalized(column) == name)
-    })
+/// The first rows below a header. They decide what the names leave open.
+pub(super) struct Sample(Vec<Row>);
+
+impl Sample {
+    pub(super) fn first(&self) -> Option<&Row> {
+        self.0.first()
+    }
+
+    /// Whether any field of a column passes a test.
+    pub(super) fn any(&self, column: usize, test: impl Fn(&[u8]) -> bool) -> bool {
+        self.0.iter().any(|row| test(row.get(column)))
+    }
 }
 
-/// Whether a name is one of these words, in any case.
-pub(super) fn is_any(name: &[u8], words: &[&str]) -> bool {
-    words
-        .iter()
-        .any(|word| name.eq_ignore_ascii_case(word.as_bytes()))
+/// A line that may be the header, split into fields.
+struct Candidate<'t> {
+    line: Line<'t>,
+    separator: Separator,
+    row: Row,
+    sample: Sample,
 }
 
-fn words_of(name: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let parts = name.split(|byte| !byte.is_ascii_alphanumeric());
-    parts.filter(|part| !part.is_empty())
-}
-
-/// Whether a name has one of these words as a part, as `start_ip` has `ip`.
-fn has_any(name: &[u8], words: &[&str]) -> bool {
-    words_of(name).any(|part| is_any(part, words))
-}
-
-/// Whether a column with this name cannot have the keys.
-fn is_of_values(name: &[u8]) -> bool {
-    is_any(name, &VALUE_WORDS) && !is_any(name, &LABEL_WORDS)
-}
-
-/// Whether two columns are named like the first and the last address of a range.
-pub(super) fn are_ends(first: &[u8], last: &[u8]) -> bool {
-    has_any(first, &FIRST_WORDS) && has_any(last, &LAST_WORDS)
+/// What a first line turns out to be.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FirstLine {
+    Entry,
+    /// A header with a name that the lookup gives.
+    NamedHeader,
+    /// A header without such a name, which cannot be an entry.
+    InferredHeader,
 }
 
 /// Whether a field could be a column's name, rather than a number or an address.
-fn is_word(field: &[u8]) -> bool {
-    !field.iter().any(|b| b.is_ascii_digit() || *b == b':')
+fn can_be_name(field: &[u8]) -> bool {
+    !field.first().is_some_and(u8::is_ascii_digit) && !field.iter().any(|b| b":@".contains(b))
 }
 
-/// Whether it is named like a column of identifiers.
-fn is_id(name: &[u8]) -> bool {
-    let name = name.to_ascii_lowercase();
-    let has_id_end = ["_id", "_key", " id"]
-        .iter()
-        .any(|end| name.ends_with(end.as_bytes()));
-    has_id_end || is_any(&name, &["key", "id"])
+/// A stricter test than [`can_be_name`], which an identifier such as `cus_17` fails too.
+fn is_word(field: &[u8]) -> bool {
+    can_be_name(field) && !field.iter().any(u8::is_ascii_digit)
 }
 
 /// Whether a line is a comment, or tells a spreadsheet the separator. Two slashes start a comment
@@ -219,8 +140,8 @@ impl Format {
     /// The header of a text, if it has one.
     ///
     /// # Errors
-    /// A line's number, and why it cannot be the header.
-    pub(super) fn find_header(&self, lines: Lines<'_>) -> Result<Option<Header>, (u32, String)> {
+    /// The header lacks a column that a setting names, or the text could be read in two ways.
+    pub(super) fn find_header(&self, lines: &Lines<'_>) -> Result<Option<Header>, HeaderError> {
         // A header can look like a comment: its first name can be empty, as in `;user;plan`, or a
         // number sign, as in `#,user,plan`.
         let starts_table = |line: &Line<'_>| match line.text {
@@ -228,45 +149,32 @@ impl Format {
             [b'#', next, ..] => DELIMITERS.contains(next),
             _ => false,
         };
-        let candidates = lines
+        let searched = lines
             .clone()
             .filter(|line| !is_comment(line.text, self) || starts_table(line));
-        let mut first = None;
-        for line in candidates.take(TITLE_LINES_MAX) {
+        for line in searched.take(TITLE_LINES_MAX) {
             for separator in separators(line) {
-                let row = split(line, separator);
-                if !self.names_its_columns(&row) {
+                if !self.names_its_columns(&split(line, separator)) {
                     continue;
                 }
-                let sample = self.row_after(line, separator, lines.clone());
+                let candidate = self.candidate(line, separator, lines);
                 // A line such as `;user;plan` is the header, unless the next row has fewer fields.
                 // It is then a header that was commented out, and the search goes on.
-                if !is_comment(line.text, self) || !(1..row.filled()).contains(&sample.len()) {
-                    return self.header(line, separator, &row, &sample).map(Some);
+                let next_row = candidate.sample.first();
+                let is_wider = next_row.is_some_and(|next| next.len() < candidate.row.filled());
+                if !(is_comment(line.text, self) && is_wider) {
+                    return self.header(&candidate, FirstLine::NamedHeader).map(Some);
                 }
             }
-            if first.is_none() && !is_comment(line.text, self) {
-                first = Some(line);
-            }
         }
-        // No line has the expected names, so only the first line can be a header. If a setting
-        // names a column, it must be one, and the error says which column it lacks.
-        let Some(line) = first else {
+        let Some(line) = lines.clone().find(|line| !is_comment(line.text, self)) else {
             return Ok(None);
         };
-        let separator = separators(line)[0];
-        let row = split(line, separator);
-        if self.column.is_some() || self.key_column.is_some() || self.looks_like_header(&row) {
-            let sample = self.row_after(line, separator, lines);
-            return self.header(line, separator, &row, &sample).map(Some);
+        let candidate = self.candidate(line, separators(line)[0], lines);
+        match self.classify(&candidate)? {
+            FirstLine::Entry => Ok(None),
+            kind => self.header(&candidate, kind).map(Some),
         }
-        Ok(None)
-    }
-
-    /// The first row below a header; empty if there is none.
-    fn row_after(&self, header: Line<'_>, separator: Separator, mut lines: Lines<'_>) -> Row {
-        let next = lines.find(|line| line.number > header.number && !is_comment(line.text, self));
-        next.map_or_else(Row::default, |line| split(line, separator))
     }
 
     /// Whether a row has the columns that the settings name. If they name none, it must have both
@@ -281,213 +189,113 @@ impl Format {
         }
     }
 
-    /// Whether a first row has the words that headers usually have. A doubtful row is taken as an
-    /// entry, which does no harm: it only adds a key that no request has.
-    fn looks_like_header(&self, row: &Row) -> bool {
-        let key = row.get(0);
-        let from = position(row.iter(), &self.from);
-        let is_key_name = from == Some(0) || is_id(key);
-        // A later column is named like the lookup, as in `customer,plan`.
-        if is_word(key) && position(row.iter().skip(1), &self.name).is_some() {
-            return true;
-        }
-        if self.has_networks {
-            // A wide row in which no field can be an address is a header if any name suggests one.
-            let has_names = row.len() > 2
-                && row
-                    .iter()
-                    .all(|name| !name.contains(&b'.') && !name.contains(&b':'));
-            return is_key_name
-                || are_ends(key, row.get(1))
-                || has_any(key, &NETWORK_WORDS)
-                || has_names && row.iter().any(|name| has_any(name, &NETWORK_WORDS));
-        }
-        if row.len() == 1 {
-            return is_key_name;
-        }
-        // `from` names a later column, as in `id,user,tier`.
-        if from > Some(0) && row.iter().all(is_word) {
-            return key.is_empty()
-                || is_id(key)
-                || row.iter().any(|name| is_any(name, &VALUE_WORDS));
-        }
-        // Otherwise the second field must be a usual name for values, as in `customer,tier`, or a
-        // word that the rules cannot use as a value, after a name for keys.
-        let value = row.get(1);
-        let is_no_limit = is_word(value) && self.checker.check(value).is_err();
-        is_word(key) && is_any(value, &VALUE_WORDS) || is_key_name && is_no_limit
-    }
-
-    /// Assigns the roles of the columns in a header row. `sample` is the first row below it, which
-    /// can only rule out a guess.
-    fn header(
+    fn candidate<'t>(
         &self,
-        line: Line<'_>,
+        line: Line<'t>,
         separator: Separator,
-        row: &Row,
-        sample: &Row,
-    ) -> Result<Header, (u32, String)> {
-        let find = |name: &str| {
-            let missing = || (line.number, format!("the header row has no column {name}"));
-            position(row.iter(), name).ok_or_else(missing)
-        };
-        let named_value = match &self.column {
-            Some(column) => Some(find(column)?),
-            None => position(row.iter(), &self.name),
-        };
-        let (key, other_key) = match &self.key_column {
-            Some(column) => (find(column)?, None),
-            None if self.has_networks_only_first(row, sample) => (0, None),
-            None => self
-                .key_of(row, named_value)
-                .map_err(|why| (line.number, why))?,
-        };
-        // A lookup can be named after its keys, and that column then does not have the values.
-        let named_value = named_value.filter(|column| *column != key || self.column.is_some());
-        // A column that is named as the values is never a mask or the end of a range.
-        let extent = if named_value == Some(key + 1) {
-            None
-        } else {
-            self.extent_after(row, key, sample)
-        };
-        let after_key = key + 1 + usize::from(extent.is_some());
-        let is_other = |column: &usize| *column != key && is_any(row.get(*column), &VALUE_WORDS);
-        // Without a name, the values follow the keys. If the keys are last, an earlier column with
-        // a usual name for values has them, and otherwise the keys are bare.
-        let value = match named_value {
-            Some(column) => Some(column),
-            None if after_key < row.filled() => Some(after_key),
-            None => (0..key).find(is_other),
-        };
-        let is_remark = value.is_some_and(|column| is_any(row.get(column), &REMARK_WORDS));
-        // Beside a range or after other columns, the next one only describes the address.
-        let is_description = self.has_networks && (extent.is_some() || key > 0);
-        // In a list whose values no rule reads, an empty field leaves its row out only if the
-        // column may be meant as a switch, as in `user,blocked`. An empty `reason` does not.
-        let is_filter = named_value.is_some() || !is_remark && !is_description;
-        Ok(Header {
-            line: line.number,
+        lines: &Lines<'t>,
+    ) -> Candidate<'t> {
+        let row = split(line, separator);
+        let below = lines
+            .clone()
+            .filter(|next| next.number > line.number && !is_comment(next.text, self))
+            .map(|next| split(next, separator))
+            // Concatenated exports repeat their header.
+            .filter(|next| next.filled() > 0 && !next.iter().eq(row.iter()));
+        let sample = Sample(below.take(SAMPLE_ROWS_MAX).collect());
+        Candidate {
+            line,
             separator,
-            names: row.iter().map(<[u8]>::to_vec).collect(),
-            key,
-            extent,
-            value,
-            is_value_named: named_value.is_some(),
-            is_value_optional: self.is_only_tested && !is_filter,
-            other_key,
-        })
+            row,
+            sample,
+        }
     }
 
-    /// Whether the first field is an address, and no later column that is named like an address has
-    /// one, as under `host,plan,ip_count`. The keys are then in the first column, whatever its
-    /// name.
-    fn has_networks_only_first(&self, row: &Row, sample: &Row) -> bool {
-        let from = position(row.iter(), &self.from);
-        let is_named =
-            |column: &usize| Some(*column) == from || has_any(row.get(*column), &NETWORK_WORDS);
-        let mut named_fields = (1..row.len())
-            .filter(is_named)
-            .map(|column| sample.get(column));
-        // A mistyped address must not move the keys to another column.
-        self.has_networks
-            && addresses::is_network(sample.get(0))
-            && named_fields
-                .all(|field| !field.is_empty() && memchr::memchr2(b'.', b':', field).is_none())
+    /// Decides about the first line of a text in which no line has all the expected names.
+    fn classify(&self, candidate: &Candidate<'_>) -> Result<FirstLine, HeaderError> {
+        // A setting that names a column requires a header. The error will say which name it lacks.
+        if self.column.is_some() || self.key_column.is_some() || self.has_a_name(candidate)? {
+            return Ok(FirstLine::NamedHeader);
+        }
+        // A server's answer such as `Access denied` must not pass for a table without rows.
+        let may_be_message = candidate.sample.first().is_none()
+            && (candidate.row.len() == 1 || candidate.line.text.trim_ascii().contains(&b' '));
+        if self.cannot_be_entry(&candidate.row) && !may_be_message {
+            return Ok(FirstLine::InferredHeader);
+        }
+        Ok(FirstLine::Entry)
     }
 
-    /// Guesses the column of the keys if no setting names it. Also returns another column that may
-    /// be meant. `value` is the column of the values, if a name has selected it.
-    fn key_of(&self, row: &Row, value: Option<usize>) -> Result<(usize, Option<usize>), String> {
-        // The first column with a name. An export can start with an unnamed column of row numbers.
-        let first = row.iter().position(|name| !name.is_empty()).unwrap_or(0);
-        let is_of_networks = |name: &[u8]| self.has_networks && has_any(name, &NETWORK_WORDS);
-        if is_of_networks(row.get(first)) {
-            return Ok((first, None));
-        }
-        let second = row.get(first + 1);
-        let named = position(row.iter(), &self.from)
-            .or_else(|| position(row.iter(), &format!("{}_id", self.from)))
-            .filter(|column| Some(*column) != value);
-        if let Some(named) = named.or_else(|| row.iter().position(is_of_networks)) {
-            let has_values_first = match value {
-                Some(column) => column == first,
-                None => is_any(row.get(first), &VALUE_WORDS) && !self.has_names_first(row),
-            };
-            // The named column has the keys if the first column cannot have them, or in a list of
-            // networks.
-            if named == first || first > 0 || has_values_first || self.has_networks {
-                return Ok((named, None));
-            }
-            // Otherwise the first column stays the keys, as in release 0.3, and the operator is
-            // warned. Under `api_key,plan,customer` with `from: customer`, the last column may only
-            // have a company's name.
-            return Ok((first, Some(named)));
-        }
-        // No column is named like the keys. pandas and R leave the name of an index empty, as in
-        // `,plan`, so that column has the keys if only values follow it.
-        let has_values_next = match value {
-            Some(column) => column == first && !self.is_only_tested,
-            None => is_of_values(row.get(first)),
-        };
-        if first == 1 && has_values_next && (second.is_empty() || is_of_values(second)) {
-            return Ok((0, None));
-        }
-        // The lookup can be named after its keys, as with `partner,tier`.
-        let is_named_after_keys =
-            self.column.is_none() && is_of_values(second) && !is_of_values(row.get(first));
-        if is_named_after_keys {
-            return Ok((first, None));
-        }
-        // The first column has the keys unless it is named as the values. Even then it does, if no
-        // rule reads values or there is no other column.
-        if Some(first) != value || self.is_only_tested || row.filled() == first + 1 {
-            return Ok((first, None));
-        }
-        // The first column has the values, so the keys are in the other, if there is only one.
-        if row.filled() == first + 2 {
-            return Ok((first + 1, Some(first)));
-        }
-        Err(format!(
-            "the header row has no column {}; name the column of the keys in key_column",
-            self.from
-        ))
-    }
-
-    /// Whether a header such as `name,tier,customer_id` starts with keys and their values.
+    /// Whether a first line has a column that is named like `from` or like the lookup.
     ///
-    /// `name` is also a usual name for values, so the first column could be taken for those. It is
-    /// not, if the second column is named like values too. A remark such as `comment` counts only
-    /// if no rule reads the values.
-    fn has_names_first(&self, row: &Row) -> bool {
-        let second = row.get(1);
-        let is_value = self.is_only_tested || !is_any(second, &REMARK_WORDS);
-        is_any(row.get(0), &["name"]) && is_any(second, &VALUE_WORDS) && is_value
+    /// # Errors
+    /// The line may as well be an entry.
+    fn has_a_name(&self, candidate: &Candidate<'_>) -> Result<bool, HeaderError> {
+        let Candidate { row, sample, .. } = candidate;
+        let has_data = if self.has_networks {
+            row.iter().any(addresses::resembles_network)
+        } else {
+            self.is_known_value(row.get(1))
+        };
+        if has_data {
+            return Ok(false);
+        }
+        // A name that recurs below is a value, as in the lines `ann,vip` and `bob,vip`.
+        let is_name = |column: &usize| !sample.any(*column, |field| field == row.get(*column));
+        let lookup_column = position(row.iter(), &self.name).filter(is_name);
+        if lookup_column.is_some() && is_word(row.get(0)) {
+            return Ok(true);
+        }
+        let from_column = position(row.iter(), &self.from).or_else(|| self.id_column(row));
+        match from_column.filter(is_name) {
+            None => Ok(false),
+            Some(0) => Ok(can_be_name(row.get(1))),
+            Some(_) if !row.iter().all(can_be_name) => Ok(false),
+            Some(_) if row.filled() > 2 || self.is_only_tested || self.has_networks => Ok(true),
+            // `tier,user` is a header, but `ann,user` is an entry in a list of roles.
+            Some(_) if self.has_known_values(sample, 1) => Ok(false),
+            Some(_) if self.has_known_values(sample, 0) || row.get(0).is_empty() => Ok(true),
+            Some(_) => Err(HeaderError {
+                line: candidate.line.number,
+                why: format!(
+                    "it could be a header or an entry; set key_column and column if it is a \
+                     header, or else add the header {},{}",
+                    self.from, self.name
+                ),
+            }),
+        }
     }
 
-    /// Whether the column after the keys completes their addresses, with a mask or the end of a
-    /// range.
-    fn extent_after(&self, row: &Row, key: usize, sample: &Row) -> Option<Extent> {
-        if !self.has_networks {
-            return None;
+    /// Whether a first line has only names where an entry needs a network or a usable value. A
+    /// mistyped entry, such as `10.0.0.300` or `ann,5x`, is no header, and gets its error.
+    fn cannot_be_entry(&self, row: &Row) -> bool {
+        let key = row.get(0);
+        let value = row.get(1);
+        if self.has_networks {
+            let is_host_name = row.len() == 1 && key.contains(&b'.');
+            let has_network = row.iter().any(addresses::resembles_network);
+            return can_be_name(key) && !is_host_name && !has_network;
         }
-        let name = row.get(key + 1);
-        let field = sample.get(key + 1);
-        // `length` means a prefix length only by itself or beside a word such as `ip`, and not in
-        // `ban_length`.
-        let is_length =
-            words_of(name).all(|word| is_any(word, &LENGTH_WORDS)) || has_any(name, &NETWORK_WORDS);
-        let (extent, is_possible) = if are_ends(row.get(key), name) {
-            (Extent::LastAddress, addresses::is_network(field))
-        } else if has_any(name, &MASK_WORDS) || has_any(name, &LENGTH_WORDS) && is_length {
-            (Extent::Mask, addresses::can_be_mask(sample.get(key), field))
-        } else {
-            return None;
+        if value.is_empty() || !is_word(key) || !is_word(value) || self.is_known_value(value) {
+            return false;
+        }
+        // A rule with only `tiers` accepts any value, so only the word `tier` itself is ruled out.
+        let is_unusable = match self.checker.names_tier(value) {
+            Some(_) => is_any(value, &["tier"]),
+            None => !is_null(value) && self.checker.check(value).is_err(),
         };
-        // Under `end_ip` or `prefix_length`, a field that fits neither is a mistake. Under
-        // `end_date`, `path_prefix` or `length`, it is a value.
-        let known: [&[&str]; 4] = [&NETWORK_WORDS, &LAST_WORDS, &MASK_WORDS, &LENGTH_WORDS];
-        let is_certain = words_of(name).all(|word| known.iter().any(|words| is_any(word, words)))
-            && !is_any(name, &LENGTH_WORDS);
-        (is_certain || is_possible || field.is_empty()).then_some(extent)
+        key.is_empty() || is_unusable
+    }
+
+    fn header(&self, candidate: &Candidate<'_>, kind: FirstLine) -> Result<Header, HeaderError> {
+        let line = candidate.line.number;
+        let columns = self.columns(&candidate.row, &candidate.sample);
+        Ok(Header {
+            line,
+            separator: candidate.separator,
+            names: candidate.row.iter().map(<[u8]>::to_vec).collect(),
+            columns: columns.map_err(|why| HeaderError { line, why })?,
+            is_inferred: kind == FirstLine::InferredHeader,
+        })
     }
 }

@@ -26,7 +26,8 @@ use serde_json_path::JsonPath;
 
 use super::Format;
 use super::collect::Collector;
-use super::header::{are_ends, position};
+use super::extent::are_ends;
+use super::names::position;
 use super::remarks::Remark;
 use super::rows::{Line, Lines, trim};
 

@@ -23,7 +23,7 @@ use smallvec::SmallVec;
 
 use super::addresses::{Span, address, is_mask_of, is_network, netmask_length};
 use super::collect::Collector;
-use super::header::is_any;
+use super::names::is_any;
 use super::remarks::Remark;
 use super::rows::Row;
 

@@ -16,6 +16,7 @@ use super::{Account, Unit};
 /// in it, and the kinds from `BeforeHeader` on are warnings rather than notes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Remark {
+    InferredHeader,
     NoValue,
     NoTier,
     FurtherFields,
@@ -49,6 +50,7 @@ impl Remark {
     /// The message, which follows a row's number, as in "line 7 has no value".
     fn text(self) -> &'static str {
         match self {
+            Remark::InferredHeader => "cannot be an entry, and is taken as the header",
             Remark::NoValue => "has no value, and is left out",
             Remark::NoTier => "has a value that is no tier, and gets the rule's own limit",
             Remark::FurtherFields => "has more than two fields, and its value is the second",

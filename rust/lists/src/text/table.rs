@@ -17,7 +17,9 @@
 use super::Format;
 use super::addresses;
 use super::collect::{Collector, is_null};
-use super::header::{Extent, Header, is_comment};
+use super::columns::Columns;
+use super::extent::Extent;
+use super::header::{Header, HeaderError, is_comment};
 use super::network_rows::NetworkRows;
 use super::remarks::Remark;
 use super::rows::{Csv, Line, Lines, Row, Separator, without_comment};
@@ -40,9 +42,9 @@ struct Table<'f> {
 /// Gives each row of a text to the collector.
 pub(super) fn read(text: &[u8], format: &Format, collector: &mut Collector<'_>) {
     let mut lines = Lines::new(text);
-    let header = match format.find_header(lines.clone()) {
+    let header = match format.find_header(&lines) {
         Ok(header) => header,
-        Err((line, why)) => return collector.reject(line, why),
+        Err(HeaderError { line, why }) => return collector.reject(line, why),
     };
     let mut table = Table {
         format,
@@ -98,7 +100,7 @@ impl Table<'_> {
         self.rows += 1;
         self.check_width(row)?;
         match &self.header {
-            Some(header) => self.add_by_header(header, line.number, row, collector)?,
+            Some(header) => self.add_by_header(&header.columns, line.number, row, collector)?,
             None if self.format.has_networks => {
                 let has_spaces = self.is_split_at_spaces(line);
                 self.networks.add(line.number, row, has_spaces, collector)?;
@@ -116,7 +118,7 @@ impl Table<'_> {
         };
         let fields = 1 + memchr::memchr_iter(b';', line.text).count();
         header.separator == Separator::Csv(b';')
-            && header.key > 0
+            && header.columns.key > 0
             && line.number > header.line
             && line.text.starts_with(b";")
             && fields == header.names.len()
@@ -180,7 +182,9 @@ impl Table<'_> {
         };
         // A comment matters only if it would become part of the key or the value.
         let is_value_last = match &self.header {
-            Some(header) => header.value.unwrap_or(header.key).max(header.key) + 1 == row.len(),
+            Some(Header { columns, .. }) => {
+                columns.value.unwrap_or(0).max(columns.key) + 1 == row.len()
+            }
             None => row.len() <= 2,
         };
         // In a quoted field, a number sign is text.
@@ -237,44 +241,44 @@ impl Table<'_> {
     /// Adds a row of a table with a header.
     fn add_by_header(
         &self,
-        header: &Header,
+        columns: &Columns,
         line: u32,
         row: &Row,
         collector: &mut Collector<'_>,
     ) -> Result<(), String> {
         // The column of a price is not guessed if another column has digits too.
         let could_be_price = |column: usize| {
-            column != header.key
-                && Some(column) != header.value
+            column != columns.key
+                && Some(column) != columns.value
                 && row.get(column).iter().any(u8::is_ascii_digit)
         };
         if self.format.checker.has_weights()
-            && !header.is_value_named
+            && !columns.is_value_named
             && (0..row.len()).any(could_be_price)
         {
             return Err(
                 "several columns could be its price; set column to the right one".to_owned(),
             );
         }
-        let value = header.value.map(|column| row.get(column));
+        let value = columns.value.map(|column| row.get(column));
         // An empty value leaves its row out, unless the column only describes the key. If no rule
         // reads the values and the column was guessed, that may be unintended, so it gets a
         // warning.
         let value = match value {
-            Some([]) if header.is_value_optional => None,
-            Some([]) if self.format.is_only_tested && !header.is_value_named => {
+            Some([]) if columns.is_value_optional => None,
+            Some([]) if self.format.is_only_tested && !columns.is_value_named => {
                 collector.remark(Remark::NotListed, line);
                 return Ok(());
             }
             // In a column that was named as the values, `NULL` leaves the row out even if no rule
             // reads them.
-            Some(value) if header.is_value_named && is_null(value) => Some(&b""[..]),
+            Some(value) if columns.is_value_named && is_null(value) => Some(&b""[..]),
             value => value,
         };
         self.check_number(line, value.unwrap_or_default(), collector)?;
-        let key = row.get(header.key);
-        let next = row.get(header.key + 1);
-        match header.extent {
+        let key = row.get(columns.key);
+        let next = row.get(columns.key + 1);
+        match columns.extent {
             Some(Extent::LastAddress) if !next.is_empty() => {
                 collector.add(line, &[key, next].join(&b'-'), value);
             }
@@ -283,7 +287,7 @@ impl Table<'_> {
             }
             _ => {
                 // An address as the value may be the end of a range that was not recognised.
-                let is_guessed = self.format.has_networks && !header.is_value_named;
+                let is_guessed = self.format.has_networks && !columns.is_value_named;
                 if is_guessed && value.is_some_and(addresses::is_network) {
                     collector.remark(Remark::NetworkAsValue, line);
                 }
@@ -389,9 +393,12 @@ impl Table<'_> {
         if self.rows == 0 && header.separator == Separator::Blanks && header.names.len() > 1 {
             collector.reject(1, "it is one line of words, like an error message");
         }
-        let key = header.name(header.key);
+        if header.is_inferred {
+            collector.remark(Remark::InferredHeader, header.line);
+        }
+        let key = header.name(header.columns.key);
         collector.note_columns(header);
-        if let Some(column) = header.other_key {
+        if let Some(column) = header.columns.other_key {
             let other = header.name(column);
             collector.warn(format!(
                 "its keys are taken from column {key}, not {other}; set key_column to the right one"
@@ -404,17 +411,17 @@ impl Table<'_> {
             ..
         } = self.format;
         let is_named = key_column.is_some() || key.eq_ignore_ascii_case(from);
-        if header.value == Some(header.key) && !is_named && !is_only_tested {
+        if header.columns.value == Some(header.columns.key) && !is_named && !is_only_tested {
             collector.warn(format!(
                 "it has no column {from}, so column {key} gives both keys and values; if that is \
                  right, name it in key_column"
             ));
         }
-        let values = match header.value {
+        let values = match header.columns.value {
             Some(column) => format!("values in column {}", header.name(column)),
             None => "no values".to_owned(),
         };
-        for column in [header.key].into_iter().chain(header.value) {
+        for column in [header.columns.key].into_iter().chain(header.columns.value) {
             let mut same = header
                 .names
                 .iter()

@@ -1,6 +1,7 @@
 //! The spellings of a list that are accepted, and what is said of the rest.
 
 mod doubts;
+mod headers;
 mod networks;
 
 use super::*;
@@ -108,13 +109,12 @@ fn ordinary_spellings_give_the_same_entries() {
         "ann,pro # paid\nbob, \"free\"\n",
         "ann\tpro\nbob\tfree\ncy\t\n",
         "Customer ID,Plan\r\n ann , pro\r\n\r\nbob\u{a0},free\r\ncy,\r\ndan,NULL\r\n",
-        "\"customer_id\",\"tier\"\r\n\"ann\",\"pro\"\r\n\"bob\",\"free\"",
+        "\"user_id\",\"tier\"\r\n\"ann\",\"pro\"\r\n\"bob\",\"free\"",
         "sep=;\nuser;plan\nann;pro\n\"bob\";free\n;\n",
         "ann,pro,\"1 High St\nLondon\"\nbob,free,5\" disk\n\n",
         "ann pro\nbob free\nann pro\n",
         "id,name,plan\nann,Ann Ltd,pro\nbob,Bob Inc,free\n",
         "plan,user\npro,ann\nfree,bob\n",
-        "tier,user\npro,ann\nfree,bob\n",
         ",user,plan\n0,ann,pro\n1,bob,free\n",
         ";user;plan\n;ann;pro\n1;bob;free\n",
         "user,plan\nann,pro,\nbob,free,\n",
@@ -131,9 +131,7 @@ fn ordinary_spellings_give_the_same_entries() {
         "#\tuser\tplan\nann\tpro\nbob\tfree\n",
         "//Customers and plans\n//==========\nann,pro\n//INTERNAL\nbob,free\n",
         "ann,pro,Ann Ltd\nbob,free,\"Big\" Bob\n",
-        "name,user\npro,ann\nfree,bob\n",
         "name,comment,user,tier\nAnn,,ann,pro\nBob,,bob,free\n",
-        "tier,name,user\npro,Ann,ann\nfree,Bob,bob\n",
         r#"[{"user": "ann", "plan": "pro"}, {"User": "bob", "plan": "free"}, {"user": "cy"}]"#,
         "{\"user\": \"ann\", \"plan\": \"pro\"}\r\n{\"user\": \"bob\", \"plan\": \"free\"}\r\n",
     ] {
@@ -146,8 +144,6 @@ fn keys_and_values_keep_their_text() {
     for (text, expected) in [
         ("ann\nbob\n", "ann=1|bob=1"),
         ("user\nann\n", "ann=1"),
-        ("user pro\nann free\n", "user=pro|ann=free"),
-        ("ann,user\nbob,admin\n", "ann=user|bob=admin"),
         ("ann\nbob,pro\n", "ann=1|bob=pro"),
         ("x pro\na,b free\na#b free\n", "x=pro|a,b=free|a#b=free"),
         ("Acme Inc\tPro Plus\n", "Acme Inc=Pro Plus"),
@@ -193,7 +189,7 @@ fn settings_select_the_columns() {
 fn a_lookup_can_be_named_after_its_keys() {
     let partners = Format {
         name: "partner".into(),
-        ..plans()
+        ..checked("TIERS")
     };
     for text in [
         "partner,tier\nann,pro\n",

@@ -15,27 +15,24 @@ fn assert_doubt(format: &Format, text: &str, entries: &str, warning: &str) {
 
 #[test]
 fn columns_that_could_be_meant() {
-    for (text, entries, warning) in [
-        ("id,user,plan\n1,Ann,pro\n", "1=pro", "column id, not user"),
-        (
-            "Account,User ID,Plan\na,1,pro\n",
-            "a=pro",
-            "column Account, not User ID",
-        ),
-        (
-            "name,tier,user_id\nacme,pro,1001\n",
-            "acme=pro",
-            "column name, not user_id",
-        ),
-        ("plan,seats\npro,5\n", "5=pro", "column seats, not plan"),
-        (
-            "user,plan,plan\nann,pro,x\n",
-            "ann=pro",
-            "several columns plan",
-        ),
-    ] {
-        assert_doubt(&plans(), text, entries, warning);
-    }
+    assert_doubt(
+        &with_column(),
+        "plan,seats\npro,5\n",
+        "5=pro",
+        "column seats, not plan",
+    );
+    assert_doubt(
+        &plans(),
+        "user,plan,plan\nann,pro,x\n",
+        "ann=pro",
+        "several columns plan",
+    );
+    assert_doubt(
+        &blocked(),
+        "reporter,port,ip\n9.0.0.1,22,9.0.0.7\n",
+        "9.0.0.1=22",
+        "column reporter, not ip",
+    );
 }
 
 #[test]

@@ -72,7 +72,7 @@ fn a_bad_address_or_range_is_refused() {
             ":2: its range does not end",
         ),
         ("ip,prefix_length\n10.0.0.0,244\n", ":2: "),
-        ("reporter,ip,port\n9.0.0.1,9.0.0.300,22\n", ":2: "),
+        ("reporter,client,port\n9.0.0.1,9.0.0.300,22\n", ":2: "),
         ("10.0.0.1-9\n", ":1: its range does not end"),
         ("Unauthorized", ":1: "),
         ("error code: 1015", ":1: "),
