@@ -4,21 +4,18 @@
 //! settled. While the file is missing, unreadable or invalid, the last peers are kept. Reads run on
 //! the runtime's blocking threads.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
+use gabion_support::files::{self, FileError};
 use tokio::time::Instant;
 
 use crate::error::{DiscoveryError, Report, ThrottledReporter};
 use crate::limits::{FILE_POLL_MS, FILE_SETTLE_MS, FILE_UNFINISHED_MS, MAX_FILE_BYTES};
 use crate::listed::{PeerList, Source};
 use crate::{Health, PeerAddress, PeerDiscovery, PeerStream, Resolver, canonical, usable};
-
-const BOM: &[u8] = "\u{feff}".as_bytes();
 
 /// A watched file that lists the peers by address or host name.
 ///
@@ -176,7 +173,7 @@ fn looks_finished(content: &[u8]) -> bool {
 
 async fn read(path: PathBuf) -> Result<Vec<u8>, DiscoveryError> {
     let error_path = path.clone();
-    let result = tokio::task::spawn_blocking(move || read_bounded(&path)).await;
+    let result = tokio::task::spawn_blocking(move || read_bounded(path)).await;
     result.unwrap_or_else(|_| {
         Err(DiscoveryError::File {
             path: error_path,
@@ -185,30 +182,14 @@ async fn read(path: PathBuf) -> Result<Vec<u8>, DiscoveryError> {
     })
 }
 
-fn read_bounded(path: &Path) -> Result<Vec<u8>, DiscoveryError> {
-    let failed = |why: String| DiscoveryError::File {
-        path: path.to_owned(),
-        why,
-    };
-    let metadata = std::fs::metadata(path).map_err(|e| failed(e.to_string()))?;
-    if !metadata.is_file() {
-        // Opening a pipe would wait for its writer.
-        return Err(failed("it is not a regular file".to_owned()));
-    }
-    let file = File::open(path).map_err(|e| failed(e.to_string()))?;
-    let mut content = Vec::new();
-    // One byte beyond the maximum tells a file that is too large from one that just fits.
-    let read = file.take(MAX_FILE_BYTES + 1).read_to_end(&mut content);
-    read.map_err(|e| failed(e.to_string()))?;
-    if content.len() as u64 > MAX_FILE_BYTES {
-        return Err(DiscoveryError::NotText {
-            path: path.to_owned(),
-        });
-    }
-    if content.starts_with(BOM) {
-        content.drain(..BOM.len());
-    }
-    Ok(content)
+fn read_bounded(path: PathBuf) -> Result<Vec<u8>, DiscoveryError> {
+    files::read(&path, MAX_FILE_BYTES).map_err(|error| match error {
+        FileError::TooLarge(..) => DiscoveryError::NotText { path },
+        other => DiscoveryError::File {
+            path,
+            why: other.to_string(),
+        },
+    })
 }
 
 /// Parses the whole file. One bad line rejects it, as does an address that nothing can be sent to,

@@ -140,7 +140,7 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 
 fn build(tls: &Tls, content: &Content, protocols: &[&[u8]]) -> Result<Loaded, TlsError> {
     let chain = certificates(TlsFile::Certificate, tls, &content.certificate)?;
-    let key = PrivateKeyDer::from_pem_slice(&pem(&content.key)).map_err(|error| {
+    let key = PrivateKeyDer::from_pem_slice(&content.key).map_err(|error| {
         let why = format!("no private key found ({error}); use an unencrypted PEM file");
         file_error(TlsFile::Key, tls, why)
     })?;
@@ -176,20 +176,12 @@ fn build(tls: &Tls, content: &Content, protocols: &[&[u8]]) -> Result<Loaded, Tl
     })
 }
 
-/// A bundle joined from several files can have a byte-order mark before each section. The PEM
-/// parser would silently skip those sections.
-fn pem(bytes: &[u8]) -> Vec<u8> {
-    String::from_utf8_lossy(bytes)
-        .replace('\u{feff}', "")
-        .into_bytes()
-}
-
 fn certificates(
     file: TlsFile,
     tls: &Tls,
     bytes: &[u8],
 ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem(bytes)).collect();
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bytes).collect();
     let why = match all {
         Ok(all) if !all.is_empty() => return Ok(all),
         Ok(_) => "no certificate found; use a PEM file".to_owned(),

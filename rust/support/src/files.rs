@@ -1,14 +1,16 @@
 //! Reads the files that a configuration names, such as policies, gossip keys and tokens.
 //!
 //! Only regular files of a bounded size are read, so that a wrong path cannot block a start or a
-//! reload, or exhaust memory. Errors never quote contents, which may be secret. Byte-order marks
-//! are removed, since some editors add them unseen.
+//! reload, or exhaust memory. Errors never quote contents, which may be secret.
+//!
+//! [`decoder`] is the only place where bytes become text.
 
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use gabion_wire::KeyRing;
 
 pub use crate::admin_token::{AdminToken, TOKEN_BYTES_MIN};
@@ -30,11 +32,19 @@ pub enum FileError {
     TooLarge(u64, u64),
 }
 
-/// The content of a text file of at most `max_bytes`, without its byte-order mark.
+/// The text of a file of at most `max_bytes`, as [`decode`] gives it.
 ///
 /// # Errors
 /// [`FileError`].
 pub fn read(path: &Path, max_bytes: u64) -> Result<Vec<u8>, FileError> {
+    Ok(decode(&read_bytes(path, max_bytes)?))
+}
+
+/// The bytes of a file of at most `max_bytes`, for a file that may be compressed.
+///
+/// # Errors
+/// [`FileError`].
+pub fn read_bytes(path: &Path, max_bytes: u64) -> Result<Vec<u8>, FileError> {
     let metadata = std::fs::metadata(path)?;
     if metadata.is_dir() {
         return Err(FileError::NotAFile("a directory"));
@@ -48,7 +58,7 @@ pub fn read(path: &Path, max_bytes: u64) -> Result<Vec<u8>, FileError> {
     if length > max_bytes {
         return Err(FileError::TooLarge(metadata.len().max(length), max_bytes));
     }
-    Ok(without_bom(bytes))
+    Ok(bytes)
 }
 
 /// As [`read`], for UTF-8.
@@ -100,19 +110,26 @@ pub fn named<T>(path: &Path, read: impl FnOnce(&str) -> Result<T, String>) -> Re
     read(&name).map_err(|why| format!("{name}: {why}"))
 }
 
-/// Removes a byte-order mark, and converts the UTF-16 that Windows PowerShell writes to UTF-8.
-/// Anything else is returned as it is, for its parser to judge.
-pub fn without_bom(bytes: Vec<u8>) -> Vec<u8> {
-    let (rest, unit): (_, fn([u8; 2]) -> u16) = match bytes.as_slice() {
-        [0xef, 0xbb, 0xbf, rest @ ..] => return rest.to_vec(),
-        [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
-        _ => return bytes,
-    };
-    let units = rest.chunks(2).map(|pair| pair.try_into().ok().map(unit));
-    let units: Option<Vec<u16>> = units.collect();
-    let text = units.and_then(|units| String::from_utf16(&units).ok());
-    text.map_or(bytes, String::into_bytes)
+/// Reads a text as UTF-8 without a byte-order mark, even if Windows has saved it as UTF-16. Bytes
+/// that are not valid UTF-8 pass unchanged, so that the parser can name their line.
+pub fn decoder(input: impl Read) -> impl Read {
+    DecodeReaderBytesBuilder::new()
+        .utf8_passthru(true)
+        .strip_bom(true)
+        .build(input)
+}
+
+/// As [`decoder`], for a whole file. The file may have been joined from several, as a bundle of
+/// certificates is, so the byte-order marks of its later parts are removed too.
+pub fn decode(bytes: &[u8]) -> Vec<u8> {
+    const MARK: char = '\u{feff}';
+    let mut text = Vec::with_capacity(bytes.len());
+    // Reading from memory cannot fail.
+    let _ = decoder(bytes).read_to_end(&mut text);
+    match str::from_utf8(&text) {
+        Ok(joined) if joined.contains(MARK) => joined.replace(MARK, "").into_bytes(),
+        _ => text,
+    }
 }
 
 /// A notice if a key file is world-readable.
@@ -125,4 +142,29 @@ pub fn permission_notice(path: &str) -> Option<String> {
         "everybody on this machine can read the key file {path} (mode {mode:03o}), and anyone \
          with the key can forge gossip. Run chmod 640 on it"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_text_is_the_same_however_it_was_saved_and_joined() {
+        let saved = "\u{feff}café 1\n\u{feff}ann 2\n";
+        for bytes in [
+            saved.into(),
+            Vec::from_iter(saved.encode_utf16().flat_map(u16::to_le_bytes)),
+            Vec::from_iter(saved.encode_utf16().flat_map(u16::to_be_bytes)),
+        ] {
+            assert_eq!(decode(&bytes), "café 1\nann 2\n".as_bytes());
+        }
+        assert_eq!(decode("\u{feff}".as_bytes()), b"");
+    }
+
+    #[test]
+    fn bytes_without_a_mark_are_left_to_the_parser() {
+        for bytes in [&b""[..], b"a", b"ab", b"caf\xe9 1\n"] {
+            assert_eq!(decode(bytes), bytes);
+        }
+    }
 }

@@ -196,10 +196,10 @@ async fn a_missing_file_is_retried_and_keeps_the_old_set() {
 async fn directories_binaries_and_huge_files_give_a_clear_error() {
     let dir = Dir::new();
     std::fs::create_dir(dir.path("folder")).unwrap();
-    dir.write("binary", [0xFF, 0xFE, b'\n']);
+    dir.write("binary", [0xFF, 0xD8, b'\n']);
     dir.write("huge", "#".repeat((1 << 20) + 1));
     let expected = [
-        ("folder", "it is not a regular file"),
+        ("folder", "it is a directory"),
         ("binary", "not UTF-8 text"),
         ("huge", "at most 1048576 bytes"),
         ("absent", "No such file"),

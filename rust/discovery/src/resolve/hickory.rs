@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use futures_util::stream::{FuturesOrdered, FuturesUnordered, StreamExt};
+use gabion_support::files;
 use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig};
 use hickory_resolver::lookup::Lookup;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
@@ -84,10 +85,10 @@ impl Resolver {
     }
 }
 
-/// A file's text without byte-order marks; empty if it cannot be read.
+/// A file's text; empty if it cannot be read.
 fn read_text(path: &Path) -> String {
     let bytes = std::fs::read(path).unwrap_or_default();
-    String::from_utf8_lossy(&bytes).replace('\u{feff}', "")
+    String::from_utf8_lossy(&files::decode(&bytes)).into_owned()
 }
 
 fn listed_in(hosts: &Hosts, name: &Name, kind: RecordType) -> Family {

@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use gabion_support::files;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
@@ -31,7 +32,8 @@ pub(super) struct TlsOptions {
 
 /// At least one item of a PEM file.
 fn read<T: PemObject>(path: &Path) -> Result<Vec<T>, String> {
-    let items: Result<Vec<T>, _> = T::pem_file_iter(path).and_then(Iterator::collect);
+    let bytes = std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let items: Result<Vec<T>, _> = T::pem_slice_iter(&files::decode(&bytes)).collect();
     let error = match items {
         Ok(items) if !items.is_empty() => return Ok(items),
         Ok(_) => pem::Error::NoItemsFound,

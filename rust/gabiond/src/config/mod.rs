@@ -46,7 +46,6 @@ pub(crate) use files::read_bounded;
 pub(crate) use forward_auth::ForwardAuth;
 pub use gabion::config::{Discovery, Gossip, Kubernetes, When};
 pub use gabion_support::files::AdminToken;
-pub(crate) use gabion_support::files::without_bom;
 pub use listen::{Bind, Server};
 pub use reference::{Directory, Reading, read_directory};
 pub(crate) use startup::startup_settings;

@@ -44,7 +44,7 @@ impl Prometheus {
             Some(file) => {
                 let bytes =
                     std::fs::read(&file).map_err(|why| error(MAPPER, format!("{file}: {why}")))?;
-                mapper::read(&file, &bytes)
+                mapper::read(&file, &gabion_support::files::decode(&bytes))
                     .map_err(|errors| error(MAPPER, crate::config::lines(&errors)))?
             }
             None if env.flag("PROMETHEUS_RESPONSE_TIME_AS_MILLISECONDS")? => mapper::defaults(1.0),

@@ -120,7 +120,7 @@ fn read_pem<T: PemObject>(variable: &str) -> Result<Vec<T>, String> {
     };
     let bytes = gabion_support::files::read(Path::new(&path), CERTIFICATE_BYTES)
         .map_err(|error| invalid(variable, format!("{path}: {error}")))?;
-    let items: Result<Vec<T>, _> = T::pem_slice_iter(&super::pem(&bytes)).collect();
+    let items: Result<Vec<T>, _> = T::pem_slice_iter(&bytes).collect();
     match items {
         Ok(items) if !items.is_empty() => Ok(items),
         _ => Err(invalid(

@@ -166,8 +166,8 @@ fn zstd_is_read_through_all_frames_and_damage_is_reported() {
 }
 
 #[test]
-fn utf_16_is_refused_with_a_remedy() {
-    let units = "\u{feff}".encode_utf16().chain(LINE.encode_utf16());
-    let log = Vec::from_iter(units.flat_map(u16::to_le_bytes));
-    ended_with(&run_on(&log, &["--suggest"]), 1).assert_contains("a.log: it is UTF-16; pipe");
+fn a_log_that_windows_has_saved_as_utf_16_is_read() {
+    let text = format!("\u{feff}{}", LINE.repeat(100));
+    let log = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+    printed(&log, &[]).assert_contains("99 of 100 requests");
 }

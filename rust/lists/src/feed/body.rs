@@ -46,8 +46,8 @@ pub(super) fn is_gzip(bytes: &[u8]) -> bool {
     bytes.starts_with(&GZIP_MAGIC)
 }
 
-/// Returns the text in a source's bytes, without a byte-order mark. It unpacks gzip up to twice,
-/// since a server may compress a file that is compressed already.
+/// Returns the text in a source's bytes. It unpacks gzip up to twice, since a server may
+/// compress a file that is compressed already.
 pub(super) fn unpack(mut bytes: Vec<u8>, max_bytes: u64) -> Result<Vec<u8>, String> {
     for _ in 0..2 {
         if !is_gzip(&bytes) {
@@ -64,7 +64,7 @@ pub(super) fn unpack(mut bytes: Vec<u8>, max_bytes: u64) -> Result<Vec<u8>, Stri
         }
         bytes = text;
     }
-    Ok(files::without_bom(bytes))
+    Ok(files::decode(&bytes))
 }
 
 #[cfg(test)]

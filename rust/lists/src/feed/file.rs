@@ -33,7 +33,7 @@ fn version_of(found: &io::Result<Metadata>) -> String {
 /// Reads a file, and fails if it has changed meanwhile.
 pub(super) fn read_file(path: &Path, max_bytes: u64) -> Result<Vec<u8>, String> {
     let version = version_of(&fs::metadata(path));
-    let bytes = files::read(path, max_bytes).map_err(|error| match error {
+    let bytes = files::read_bytes(path, max_bytes).map_err(|error| match error {
         FileError::TooLarge(..) => too_large(max_bytes),
         other => other.to_string(),
     })?;

@@ -13,9 +13,8 @@ use std::ops::Range;
 
 use csv_core::{ReadRecordResult, ReaderBuilder};
 
-/// What spreadsheets and web pages leave around a field: a no-break space, a zero-width space and
-/// the byte-order mark of a file that was appended.
-const INVISIBLE: [&str; 3] = ["\u{a0}", "\u{200b}", "\u{feff}"];
+/// What spreadsheets and web pages leave around a field: a no-break space and a zero-width space.
+const INVISIBLE: [&str; 2] = ["\u{a0}", "\u{200b}"];
 
 /// What separates the fields of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

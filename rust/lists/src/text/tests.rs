@@ -53,7 +53,7 @@ fn checked(options: &str) -> Format {
 
 fn parsed(text: &str, format: &Format) -> Parsed {
     parse(
-        &gabion_support::files::without_bom(text.into()),
+        &gabion_support::files::decode(text.as_bytes()),
         format,
         [1; 16],
     )

@@ -63,7 +63,7 @@ fn first_line(path: &Path) -> Result<Option<String>, ClientError> {
         path: path.to_owned(),
         error,
     })?;
-    let bytes = crate::config::without_bom(bytes);
+    let bytes = gabion_support::files::decode(&bytes);
     let text = String::from_utf8_lossy(&bytes);
     let line = text.trim().lines().next();
     Ok(line.map(|line| line.trim().to_owned()))

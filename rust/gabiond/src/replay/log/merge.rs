@@ -260,9 +260,7 @@ impl Logs {
                 self.close(open);
                 return Ok(());
             };
-            // A byte order mark is no part of the line.
-            let line = buffer.strip_prefix("\u{feff}".as_bytes());
-            let line = line.unwrap_or(&buffer);
+            let line = &buffer[..];
             let located = || locate(&file.name, open.source.line, line.trim_ascii());
             record.clear();
             let found = if is_complete {

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use flate2::read::MultiGzDecoder;
+use gabion_support::files;
 
 use super::zstd::Zstd;
 use crate::replay::limits::LINE_BYTES;
@@ -137,11 +138,6 @@ impl Source {
             [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => {
                 Box::new(Zstd::new(BufReader::new(input)))
             }
-            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
-                return Err(format!(
-                    "{name}: it is UTF-16; pipe it through iconv -f UTF-16 -t UTF-8"
-                ));
-            }
             // xz, bzip2, zip, LZ4 and Parquet would pass for logs without a request.
             [0xfd, b'7', b'z', b'X']
             | [b'B', b'Z', b'h', b'1'..=b'9']
@@ -155,7 +151,7 @@ impl Source {
             _ => Box::new(input),
         };
         Ok(Self {
-            reader: Box::new(BufReader::with_capacity(LINE_BYTES, input)),
+            reader: Box::new(BufReader::with_capacity(LINE_BYTES, files::decoder(input))),
             line: 0,
             error: None,
         })
