@@ -11,26 +11,16 @@ use crate::limits::{KUBE_MAX_RETRY_MS, KUBE_MIN_RETRY_MS};
 
 /// A seeded random generator for delays.
 #[derive(Debug)]
-pub(super) struct Jitter(u64);
+pub(super) struct Jitter(fastrand::Rng);
 
-/// A random seed.
+/// A random seed. fastrand's own comes from the clock, which members that start together share.
 pub(super) fn random_seed() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
 impl Jitter {
     pub(super) fn new(seed: u64) -> Self {
-        Jitter(seed)
-    }
-
-    /// Uniform in `[0, 1)`, by SplitMix64. Not cryptographic.
-    fn draw(&mut self) -> f64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        // An `f64` has 53 bits of precision, so the top 53 bits divide exactly.
-        ((z ^ (z >> 31)) >> 11) as f64 / (1u64 << 53) as f64
+        Jitter(fastrand::Rng::with_seed(seed))
     }
 
     /// The backoff after `failures` consecutive failures, counted from 1. It doubles each time, and
@@ -41,22 +31,18 @@ impl Jitter {
     pub(super) fn pause(&mut self, failures: u32) -> Duration {
         let doubled = KUBE_MIN_RETRY_MS.saturating_mul(1 << failures.saturating_sub(1).min(16));
         let most = Duration::from_millis(doubled.min(KUBE_MAX_RETRY_MS));
-        most.mul_f64(0.5 + self.draw() / 2.0)
+        most.mul_f64(0.5 + self.0.f64() / 2.0)
     }
 
     /// A random integer less than `below`, which must be at least 1.
     pub(super) fn below(&mut self, below: u32) -> u32 {
-        let value = self.draw() * f64::from(below);
-        // The product is below `below`.
-        #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
-        let value = value as u32;
-        value
+        self.0.u32(..below)
     }
 
     /// `least`, and up to a tenth more. This adds jitter to a server's Retry-After, which must not
     /// be shortened.
     pub(super) fn beyond(&mut self, least: Duration) -> Duration {
-        least + least.mul_f64(self.draw() / 10.0)
+        least + least.mul_f64(self.0.f64() / 10.0)
     }
 }
 

@@ -21,7 +21,7 @@ fn systemd_is_notified_of_readiness_reloads_liveness_and_shutdown() {
         if output.starts_with(wanted) {
             return output;
         }
-        assert_eq!(output, "WATCHDOG=1", "before {wanted}");
+        assert_eq!(output, "WATCHDOG=1\n", "before {wanted}");
     };
     let mut member = Member::start_with(
         &format!("{PORTS}limits: []\n"),

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::common::*;
 use crate::replay::replay;
-use crate::replay_logs::{LINE, printed, run_on};
+use crate::replay_logs::{LINE, printed};
 
 /// Text before a line.
 const PREFIXES: [&str; 20] = [

@@ -8,9 +8,10 @@
 //! and netmasks (`10.0.0.0 255.255.255.0`), which [`expand`] rewrites. The other functions test
 //! what a field looks like, to choose columns and to warn about keys that cannot match.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use gabion_rule::network::Prefixes;
+use ipnet::{IpNet, IpSubnets, Ipv4Subnets, Ipv6Subnets};
 
 /// Parses a field that is one bare address.
 pub(super) fn address(text: &[u8]) -> Option<IpAddr> {
@@ -80,26 +81,14 @@ impl Span {
     }
 
     /// The fewest networks that cover it. 10.0.0.2 to 10.0.0.7 gives 10.0.0.2/31 and 10.0.0.4/30.
-    fn networks(self) -> Vec<String> {
-        let mut all = Vec::new();
-        let mut first = self.first;
-        loop {
-            // The next network is the largest that starts at `first` and ends within the span. From
-            // .2 to .7, six addresses are left, so 2 host bits fit; but .2 has only one trailing
-            // zero, which gives a /31.
-            let fitting = (self.last - first).checked_add(1).map_or(128, u128::ilog2);
-            let host_bits = first.trailing_zeros().min(fitting);
-            let length = self.bits - host_bits;
-            all.push(match u32::try_from(first) {
-                Ok(first) if self.bits == 32 => format!("{}/{length}", Ipv4Addr::from_bits(first)),
-                _ => format!("{}/{length}", Ipv6Addr::from_bits(first)),
-            });
-            // The network's last address has all host bits set.
-            let last = first | u128::MAX.checked_shr(128 - host_bits).unwrap_or(0);
-            if last == self.last {
-                return all;
+    fn networks(self) -> Vec<IpNet> {
+        match (u32::try_from(self.first), u32::try_from(self.last)) {
+            (Ok(first), Ok(last)) if self.bits == 32 => {
+                IpSubnets::from(Ipv4Subnets::new(first.into(), last.into(), 0)).collect()
             }
-            first = last + 1;
+            _ => {
+                IpSubnets::from(Ipv6Subnets::new(self.first.into(), self.last.into(), 0)).collect()
+            }
         }
     }
 
@@ -142,7 +131,7 @@ pub(super) fn expand(key: &[u8]) -> Result<Option<Vec<String>>, &'static str> {
         if span.is_vast() && !span.is_aligned() {
             return Err("its range is so large that it may be two hosts; write it as networks");
         }
-        return Ok(Some(span.networks()));
+        return Ok(Some(span.networks().iter().map(IpNet::to_string).collect()));
     }
     Ok(netmask_length(rest).map(|length| vec![format!("{first}/{length}")]))
 }

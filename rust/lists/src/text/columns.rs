@@ -119,7 +119,7 @@ impl Format {
         position(header.iter(), &format!("{}_id", self.from))
     }
 
-    /// Chooses the column of keys that are texts. `value` is the column that is named as the values.
+    /// Chooses the column of keys that are texts. `value` is the column that a name has selected.
     fn text_keys(
         &self,
         header: &Row,
