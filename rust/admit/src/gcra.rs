@@ -11,16 +11,15 @@
 //! Time is measured in *ticks* of the rule's own clock. A hit is exactly 2^k ticks, so rates have
 //! no rounding error that could add up.
 //!
-//! Members replicate a bucket in one of two ways. For a *replayed* bucket they exchange when its
-//! hits happened, grouped in time *slots*, and each member recomputes the debt from them. Otherwise
-//! they exchange a total per *epoch* (a fixed interval of time) and add (*fold*) each increase into
-//! the debt, which is the method of release 0.1.
+//! Members *replay* a bucket: they exchange when its hits happened, and each member recomputes the
+//! debt from those times.
 // defines: adm-10
 
 use crate::Reading;
 use crate::divide::{Divisor, clamp_u32, clamp_u64, low};
 use crate::limits::{
-    FOLD_SLACK_NS, SLOT_MIN_NS, SLOT_SHIFT_MAX, SLOTS_PER_EPOCH, TICK_FINEST_SHIFT, TICK_SHIFT_MAX,
+    REMOTE_SLACK_NS, SLOT_MIN_NS, SLOT_SHIFT_MAX, SLOTS_PER_EPOCH, TICK_FINEST_SHIFT,
+    TICK_SHIFT_MAX,
 };
 
 /// A token bucket with precomputed constants.
@@ -49,8 +48,8 @@ pub struct GcraPlan {
     to_ns_shift: u32,
     /// Divides a time by the length of an epoch.
     epochs: Divisor,
-    /// The id of a replayed bucket's counters; `None` if the bucket is folded instead.
-    lineage: Option<u64>,
+    /// See [`GcraPlan::lineage`].
+    lineage: u64,
     /// The table rows that one key takes: 1, or 2 after `with_markers`.
     rows_per_key: u8,
     /// See [`Plan::billed`](crate::Plan::billed).
@@ -90,13 +89,13 @@ impl GcraPlan {
             to_ns,
             to_ns_shift,
             epochs: Divisor::new(epoch_ns),
-            lineage: None,
+            lineage: 0,
             rows_per_key: 1,
             is_billed: false,
         };
         // The table stores a TAT in 46 bits. The depth and the overdraft are each below 2^42 ticks,
         // so this bound keeps the maximum debt below 2^44.
-        plan.slack_ticks = plan.ticks(FOLD_SLACK_NS).clamp(1, 1 << 43);
+        plan.slack_ticks = plan.ticks(REMOTE_SLACK_NS).clamp(1, 1 << 43);
         plan
     }
 
@@ -121,16 +120,16 @@ impl GcraPlan {
         }
     }
 
-    /// The same bucket, replicated by replaying hits at the time they happened. `lineage` is an id
-    /// for its counters that does not depend on rate or burst. `None` replicates totals per epoch
-    /// instead. spec: bkt-1
-    pub fn with_lineage(self, lineage: Option<u64>) -> GcraPlan {
+    /// The same bucket with this [lineage](GcraPlan::lineage), which it needs before a table holds
+    /// it.
+    pub fn with_lineage(self, lineage: u64) -> GcraPlan {
         GcraPlan { lineage, ..self }
     }
 
-    /// The id of a replayed bucket's counters; `None` if it is not replayed.
+    /// The name of the bucket's counters in a table and on the wire. It does not depend on the rate
+    /// or the burst, so the counters survive a change of either. spec: bkt-1
     #[inline]
-    pub fn lineage(&self) -> Option<u64> {
+    pub fn lineage(&self) -> u64 {
         self.lineage
     }
 
@@ -224,9 +223,8 @@ impl GcraPlan {
         self.burst
     }
 
-    /// The length of a replication epoch, in nanoseconds. A folded bucket's epoch is at least 1 s
-    /// and at least its refill time, so the totals of two epochs ago have drained. A replayed
-    /// bucket's epoch can be shorter.
+    /// The length of a replication epoch, in nanoseconds. It is at least 1 s and at least the
+    /// bucket's refill time, unless [`GcraPlan::with_epoch`] has shortened it.
     // defines: adm-17
     #[inline]
     pub fn epoch_ns(&self) -> u64 {
@@ -315,36 +313,6 @@ impl GcraPlan {
     pub fn saturate(&self, debt: u64, hits: u32) -> u64 {
         let after = debt.saturating_add(u64::from(hits) << self.tick_shift);
         after.min(self.depth_ticks + self.overdraft_ticks).max(debt)
-    }
-
-    /// Adds `increase` remote hits to the debt, up to [`GcraPlan::debt_max_ticks`]. Without
-    /// overdraft that is the burst plus 20 ms of slack. The cap prevents a lockout when a partition
-    /// heals and many hits arrive at once. The debt is never lowered.
-    // defines: adm-14
-    #[inline]
-    pub fn fold(&self, debt: u64, increase: u32) -> u64 {
-        self.fold_ticks(debt, u64::from(increase) << self.tick_shift)
-    }
-
-    /// The debt, in ticks, of an epoch's remote `total` when there is no earlier total to compare
-    /// it with. Assumes that all hits came at the start of the epoch, so it never charges for hits
-    /// that may have refilled already. spec: adm-15
-    pub fn debt_without_baseline(&self, total: u32, epoch: u64, now_ns: u64) -> u64 {
-        let start_ns = epoch.saturating_mul(self.epochs.by());
-        let drained = self.ticks(now_ns).wrapping_sub(self.ticks(start_ns));
-        // An epoch that has not begun here has drained nothing.
-        let drained = if now_ns >= start_ns { drained } else { 0 };
-        (u64::from(total) << self.tick_shift)
-            .saturating_sub(drained)
-            .min(self.debt_max_ticks())
-    }
-
-    /// Like [`GcraPlan::fold`], for an increase in ticks.
-    #[inline]
-    pub fn fold_ticks(&self, debt: u64, ticks: u64) -> u64 {
-        debt.saturating_add(ticks)
-            .min(self.debt_max_ticks())
-            .max(debt)
     }
 
     /// The reading of a bucket with `debt`. `reset_ns` is the time until the next hit is refilled.

@@ -15,7 +15,7 @@ pub const CLOSED_BUCKETS_MAX: usize = 64;
 
 /// Remote hits may push a token bucket's debt this far past its depth, to allow for replication
 /// lag. Less would over-admit under load, and more would deny for longer after a partition heals.
-pub const FOLD_SLACK_NS: u64 = 20_000_000;
+pub const REMOTE_SLACK_NS: u64 = 20_000_000;
 
 /// The shortest slot of a replayed token bucket; others are a power of two times as long.
 pub const SLOT_MIN_NS: u64 = 256_000_000;

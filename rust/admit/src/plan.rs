@@ -113,12 +113,10 @@ impl Plan {
         self.as_window().is_some_and(|w| w.closed == 0)
     }
 
-    /// The [`GcraPlan::lineage`] of a token bucket: an id for its counters that stays the same when
-    /// its rate or burst changes. Only a bucket that is *replayed*, that is, recomputed from the
-    /// replicated history of its hits, has one.
+    /// The [`GcraPlan::lineage`] of a token bucket; `None` for a window.
     #[inline]
     pub fn lineage(&self) -> Option<u64> {
-        self.as_bucket()?.lineage()
+        self.as_bucket().map(GcraPlan::lineage)
     }
 
     /// The longest time for which a hit can count. A token bucket keeps its used tokens as a

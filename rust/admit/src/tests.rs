@@ -1,7 +1,7 @@
 //! Checks the arithmetic against wide-integer oracles and at edge values.
 #![allow(clippy::cast_possible_truncation)]
 
-use crate::limits::{FOLD_SLACK_NS, SECOND_NS};
+use crate::limits::{REMOTE_SLACK_NS, SECOND_NS};
 use crate::*;
 use gabion_rule::{Algorithm, Sliding};
 use proptest::prelude::*;
@@ -161,7 +161,7 @@ fn remaining_saturates() {
     let g = bucket(1, S, 5);
     let r = g.reading(g.debt_max_ticks());
     assert_eq!((r.remaining, r.limit), (0, 5));
-    assert!(r.reset_ns >= S && r.reset_ns <= S + FOLD_SLACK_NS + 2);
+    assert!(r.reset_ns >= S && r.reset_ns <= S + REMOTE_SLACK_NS + 2);
     assert_eq!(g.reading(0), Reading::unused(5));
 }
 
@@ -169,34 +169,11 @@ fn remaining_saturates() {
 fn folds_are_capped_and_dry_runs_saturate() {
     let g = bucket(100, S, 20);
     let full = g.depth_ticks();
-    assert_eq!(g.fold(0, 5), 5 << g.tick_shift());
-    assert_eq!(g.fold(0, u32::MAX), g.debt_max_ticks());
-    assert_eq!(g.fold(g.debt_max_ticks(), 1), g.debt_max_ticks());
     // The slack is 20 ms of drain: two hits of 100/s.
     let slack_hits = (g.debt_max_ticks() - full) >> g.tick_shift();
     assert!((1..=2).contains(&slack_hits));
     assert_eq!(g.saturate(full - 1, 9), full);
     assert_eq!(g.saturate(full + 3, 9), full + 3, "never lowers");
-    assert_eq!(g.fold_ticks(0, 7), 7);
-    assert_eq!(g.fold_ticks(7, u64::MAX), g.debt_max_ticks());
-}
-
-#[test]
-fn without_a_baseline_a_total_is_charged_as_if_it_came_when_its_epoch_began() {
-    let g = bucket(1, S, 50);
-    let epoch = g.split(T0).0;
-    let start = epoch * g.epoch_ns();
-    let hit = 1u64 << g.tick_shift();
-    assert_eq!(g.debt_without_baseline(10, epoch, start), 10 * hit);
-    let later = g.debt_without_baseline(10, epoch, start + 4 * S);
-    assert!(later.abs_diff(6 * hit) <= 1, "{later}");
-    assert_eq!(g.debt_without_baseline(10, epoch, start + 11 * S), 0);
-    // The sender's clock is ahead: nothing has drained, and nothing underflows.
-    assert_eq!(g.debt_without_baseline(10, epoch + 1, start), 10 * hit);
-    assert_eq!(
-        g.debt_without_baseline(u32::MAX, u64::MAX, 0),
-        g.debt_max_ticks()
-    );
 }
 
 #[test]
@@ -370,11 +347,9 @@ proptest! {
                 }
             }
         }
-        for x in [g.fold(debt, n), g.saturate(debt, n), g.fold_ticks(debt, u64::from(n))] {
-            prop_assert!(x >= debt && x <= g.debt_max_ticks());
-        }
+        let saturated = g.saturate(debt, n);
+        prop_assert!(saturated >= debt && saturated <= g.debt_max_ticks());
         prop_assert!(g.debt(ahead) <= g.debt_max_ticks());
-        prop_assert!(g.debt_without_baseline(total, epoch, now) <= g.debt_max_ticks());
         let r = g.reading(debt);
         let left = u128::from(g.depth_ticks().saturating_sub(debt));
         prop_assert_eq!(u128::from(r.remaining), left / hit);

@@ -133,9 +133,8 @@ impl DriverHandle {
         answered.await.unwrap_or(Err(OrderError::NotRunning))
     }
 
-    /// Resets keys on all members. This member's rows are cleared when it returns. For a token
-    /// bucket, also pass its key as release 0.1 computes it (`RuleTable::legacy_key`). After a
-    /// start it first waits for catch-up, at most 10 seconds.
+    /// Resets keys on all members. This member's rows are cleared when it returns. After a start it
+    /// first waits for catch-up, at most 10 seconds.
     ///
     /// # Errors
     /// [`OrderError`]; nothing changed.

@@ -66,6 +66,7 @@ impl TableSpecs {
         let billed = billed_rules(rules);
         for (index, rule) in order.filter_map(|index| Some((index, rules.rule(index)?))) {
             let extensions = rules.extensions(index);
+            let name = rules.counter_name(index).unwrap_or_default();
             let is_billed = !billed.is_empty() && billed.contains(&rule_id(rules, index));
             // The two differ for a rule with *tiers*, whose limit depends on the key. See `pump`.
             let [table, pump] = [SubSpec::of(rule), SubSpec::least(rule)].map(|mut spec| {
@@ -79,10 +80,8 @@ impl TableSpecs {
                     spec.plan = spec.plan.map_bucket(|plan| plan.with_backlog(backlog_ns));
                 }
                 // `extended` lets a token bucket go into debt if the rule has `overdraft` or
-                // `reserve`. `replayed` makes a bucket replicate the times of its hits instead of
-                // totals. Its *lineage* is an id that stays the same when its rate or burst
-                // changes.
-                spec.extended(extensions).replayed(rules.lineage(index))
+                // `reserve`.
+                spec.extended(extensions).with_lineage(name)
             });
             // `short` names the counters in gossip. Members compare `digest` to find out whether
             // they have the same configuration.

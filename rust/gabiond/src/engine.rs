@@ -301,7 +301,7 @@ impl Engine {
         let summary = match progress {
             Progress::Admitted(summary) => summary,
             // The table denied the request, or could not count it.
-            Progress::Charged(charged) => batch.report(&call, charged, |finding, denied| {
+            Progress::Charged(charged) => batch.report(charged, |finding, denied| {
                 self.record(call, watch, weight, (finding, denied), charged.now_ns());
             }),
             // Nothing is charged yet.

@@ -139,7 +139,5 @@ fn with_member_settings(
         rule.pace = rule.pace.at(place);
     }
     // Neither setting can make rules conflict. If the rebuild fails, the rules stay as they are.
-    // `with_replayed_buckets` keeps the keys of token buckets independent of their rate and burst,
-    // so that counters survive a change of either.
-    RuleTable::with_attributes(changed, &attributes).map_or(rules, RuleTable::with_replayed_buckets)
+    RuleTable::with_attributes(changed, &attributes).unwrap_or(rules)
 }

@@ -183,11 +183,6 @@ impl<M: Mem> Store for Tables<'_, '_, M> {
     fn counters(&self, zone: u16) -> Option<&Table<M>> {
         self.0(zone)
     }
-
-    /// An `Ask` has only a hashed key, from which the key of release 0.1 cannot be computed.
-    fn legacy_key(&self, _: &Check) -> Option<Key> {
-        None
-    }
 }
 
 /// Decides a request. `table` looks up a zone's table. `note` receives each rule's outcome, or only

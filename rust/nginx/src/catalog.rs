@@ -173,7 +173,7 @@ impl Catalog {
         let sources = sources::resolve(&table, settings, &mut notices)?;
         let mut catalog = Catalog {
             // Makes the keys of token buckets independent of their rate and burst.
-            table: Arc::new(table.with_replayed_buckets()),
+            table: Arc::new(table),
             flags: Vec::new(),
             sources,
             rules,

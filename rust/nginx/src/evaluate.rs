@@ -37,7 +37,7 @@ use gabion_pipeline::{Batch, Check, Finding, Rules, Store};
 use gabion_rule::in_flight::Part;
 use gabion_rule::program::Program;
 use gabion_rule::queue::{self, Tenant};
-use gabion_rule::{FlagIdx, Key, KeyHasher, Matching, RuleIdx, RuleTable, Share};
+use gabion_rule::{FlagIdx, KeyHasher, Matching, RuleIdx, RuleTable, Share};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;
 use gabion_table::{RawMem, Table};
@@ -302,16 +302,6 @@ impl<R: RequestContext> Store for Evaluator<'_, R> {
     #[inline(always)]
     fn counters(&self, zone: u16) -> Option<&Table<RawMem>> {
         Some(&self.zone(zone)?.table)
-    }
-
-    /// The key under which members of release 0.1 count a token bucket, for an upgrade from it.
-    #[cold]
-    fn legacy_key(&self, check: &Check) -> Option<Key> {
-        let rule = check.rule;
-        self.with_key(rule, |entries| {
-            self.table()
-                .legacy_key(self.hasher, rule, entries, self.generation(rule))
-        })?
     }
 
     fn slots(&self) -> Option<&dyn Slots> {

@@ -17,7 +17,7 @@ use gabion_admit::headers::{Families, full_headers};
 use gabion_pipeline::bans::Ban;
 use gabion_pipeline::clients::{Client, counts_by_address};
 use gabion_pipeline::{Batch, Check, Descriptor, Entry, Rules, Store, Summary};
-use gabion_rule::{Context, FlagIdx, FlagStates, Key, KeyHasher, RuleIdx, RuleTable, Scan, Share};
+use gabion_rule::{Context, FlagIdx, FlagStates, KeyHasher, RuleIdx, RuleTable, Scan, Share};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;
 use gabion_table::{Mem, Table};
@@ -79,12 +79,6 @@ impl<M: Mem> Store for Preview<'_, M> {
 
     fn counters(&self, zone: u16) -> Option<&Table<M>> {
         Some(&self.view.zones.get(usize::from(zone))?.as_ref()?.table)
-    }
-
-    /// The key under which members of release 0.1 count a token bucket, for an upgrade from it.
-    fn legacy_key(&self, check: &Check) -> Option<Key> {
-        let decoded = self.decoded(self.descriptors.get(check.descriptor)?, check.rule);
-        Descriptor(&borrowed(&decoded)).legacy_key(self, check.rule)
     }
 
     /// The concurrency slots in use.

@@ -27,7 +27,7 @@ use std::sync::{Arc, OnceLock};
 use gabion_driver::monotonic_ns;
 use gabion_observe::events::Decided;
 use gabion_pipeline::lifecycle::Catalog as _;
-use gabion_pipeline::{Batch, Check, Rules, Store};
+use gabion_pipeline::{Batch, Rules, Store};
 use gabion_rule::in_flight::Part;
 use gabion_rule::own_limits::Plan;
 use gabion_rule::{FlagIdx, Key, KeyHasher, RuleIdx, RuleTable, Share};
@@ -243,12 +243,6 @@ impl Store for Sink {
 
     fn counters(&self, zone: u16) -> Option<&Table<RawMem>> {
         Some(&self.zone(zone)?.table)
-    }
-
-    // The key under which release 0.1 counts a token bucket needs the request's values, and a
-    // record has only their hash.
-    fn legacy_key(&self, _check: &Check) -> Option<Key> {
-        None
     }
 
     fn slots(&self) -> Option<&dyn Slots> {

@@ -53,11 +53,7 @@ pub use state::annex_bytes;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"gabionzn");
 /// Raise it when the meaning of any word changes.
-const VERSION: u64 = 6;
-/// The oldest layout that can be attached. Earlier layouts read as the current one with zeros in
-/// some header words: version 5 has a zero in [`AT_HAS_DELAYS`], and version 4 has zeros from
-/// [`AT_EVICTIONS`] on.
-const OLDEST_VERSION: u64 = 4;
+const VERSION: u64 = 7;
 /// Words before the statistics.
 pub const HEADER_WORDS: usize = 64;
 const AT_MAGIC: usize = 0;
@@ -88,8 +84,6 @@ const AT_EVICTIONS: usize = 15; // to 17
 const AT_NEXT_REPORT: usize = 18;
 /// The number of copies of the statistics.
 const AT_SLOTS: usize = 19;
-/// Whether the zone has the section for delays.
-const AT_HAS_DELAYS: usize = 20;
 /// The incarnation that has caught up with its peers.
 const AT_READY: usize = 21;
 /// One counter for each [`Cause`].
@@ -131,8 +125,7 @@ pub enum Stat {
     Replaced,
     /// Skipped because an earlier matching rule has `last`.
     AfterLast,
-    /// Skipped because the request matched too many rules. Its word now holds the time of the last
-    /// match; see `Zone::count`.
+    /// Always 0. The status and the metrics still list it.
     Skipped,
     /// Counted once the response was known.
     Charged,
@@ -191,8 +184,8 @@ pub enum ZoneError {
 
 /// Words before the table of a zone of `bytes` bytes with `rules` rules: whole cache lines.
 ///
-/// This is the layout of `Zone::format`, with all slots and no delays. `Layout::fitted` gives the
-/// layout that suits a zone's size.
+/// This is the layout of `Zone::format`, with all slots. `Layout::fitted` gives the layout that
+/// suits a zone's size.
 pub fn words_before_table(rules: usize, bytes: u64) -> usize {
     Layout::full(rules).words_before_table(bytes)
 }
@@ -231,7 +224,6 @@ impl<M: Mem> Zone<M> {
         }
         let zone = Zone::new(head, table, layout);
         zone.store(AT_SLOTS, layout.slots as u64);
-        zone.store(AT_HAS_DELAYS, layout.has_delays.into());
         zone.store(AT_TABLE_WORDS, zone.table.mem().len() as u64);
         zone.store(AT_VERSION, VERSION);
         zone.store(AT_INCARNATION, kept.incarnation);
@@ -254,7 +246,7 @@ impl<M: Mem> Zone<M> {
             return Err(ZoneError::NotAZone);
         }
         match head.load(AT_VERSION) {
-            OLDEST_VERSION..=VERSION => Ok(()),
+            VERSION => Ok(()),
             found => Err(ZoneError::OtherVersion {
                 found,
                 ours: VERSION,
@@ -509,8 +501,8 @@ impl<M: Mem> Zone<M> {
     /// One statistic of a rule, summed over all workers.
     pub fn count(&self, rule: usize, stat: Stat) -> u64 {
         match stat as usize {
-            // The word of `Stat::Skipped` now holds the time of the last match. See `activity`.
-            LAST_MATCH => self.skipped(rule),
+            // No rule is ever skipped, so that word holds the time of the last match.
+            LAST_MATCH => 0,
             word => self.sum(rule, word),
         }
     }

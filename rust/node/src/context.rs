@@ -113,24 +113,6 @@ impl Context {
         self.outbox.total_rose(&mut self.cells, id);
     }
 
-    /// Like [`Context::queue_total`], for a rise by hits that may be old.
-    ///
-    /// That matters only for a token bucket's plain count per epoch, which is kept for release 0.1
-    /// and has no timestamps. The pump, which copies totals into the counters that decide requests,
-    /// dates such hits to the start of their epoch, so that it never charges for tokens that have
-    /// been refilled. spec: bkt-9
-    pub(crate) fn queue_undated_total(&mut self, shelf: u32, id: u32) {
-        self.queue_total(id);
-        let Some(s) = self.cells.shelf(shelf) else {
-            return;
-        };
-        let is_legacy = Slot::of(s.epoch).is_none() && self.limiters.series(s.limiter).is_some();
-        if is_legacy {
-            self.outbox
-                .mark_undated((s.limiter, self.cells.cell(id).key(), s.epoch));
-        }
-    }
-
     /// Counts a rejection by the store, and warns if the store is full.
     ///
     /// The store may be out of cells (`Full`), or of entries for origins or shelves. `OriginShare`

@@ -40,10 +40,6 @@ pub(crate) struct Outbox {
     /// Keys whose own count has *returned*: a peer or a state file had a higher count for this
     /// member than the node did. The table may lack those hits.
     returned: Vec<(RuleIdx, Key)>,
-    /// The queued totals that rose by hits of unknown age, by limiter, key and epoch. This matters
-    /// only for the plain counts per epoch that token buckets keep for release 0.1. The pump must
-    /// not charge such hits as new.
-    undated: BTreeSet<(RuleIdx, Key, u64)>,
     /// Throttles repeated warnings (*notes*).
     notes: Notes,
 }
@@ -56,8 +52,7 @@ impl Outbox {
         }
     }
 
-    /// Whether nothing waits for the pump. `undated` only qualifies the totals, so it does not
-    /// count.
+    /// Whether nothing waits for the pump.
     pub(crate) fn is_empty(&self) -> bool {
         self.effects.is_empty()
             && self.totals.is_empty()
@@ -72,7 +67,6 @@ impl Outbox {
     /// Follows a reload, which may have changed the limiters' indexes or removed limiters.
     pub(crate) fn renumber(&mut self, renumbering: &Renumbering) {
         renumbering.set(&mut self.resets, |(limiter, _)| limiter);
-        renumbering.set(&mut self.undated, |(limiter, ..)| limiter);
         self.returned
             .retain_mut(|(limiter, _)| renumbering.apply(limiter));
         self.effects.retain_mut(|effect| match effect {
@@ -114,15 +108,6 @@ impl Outbox {
 
     pub(crate) fn take_returned(&mut self) -> Vec<(RuleIdx, Key)> {
         std::mem::take(&mut self.returned)
-    }
-
-    pub(crate) fn mark_undated(&mut self, total: (RuleIdx, Key, u64)) {
-        self.undated.insert(total);
-    }
-
-    /// Whether a total that was just polled rose by hits of unknown age. It says so only once.
-    pub(crate) fn take_undated(&mut self, total: (RuleIdx, Key, u64)) -> bool {
-        self.undated.remove(&total)
     }
 
     pub(crate) fn has_totals(&self) -> bool {
@@ -180,8 +165,6 @@ impl Outbox {
                 });
             }
         }
-        // Every total has been polled, so any entries left in `undated` are stale.
-        self.undated.clear();
         None
     }
 }

@@ -204,12 +204,6 @@ impl Repairer {
         })
     }
 
-    /// Whether rows of a `subject` (limiter, epoch and origin) that arrive on a link may be the
-    /// answer to a repair.
-    pub(crate) fn awaits(&self, link_id: usize, subject: (u16, u64, Origin)) -> bool {
-        self.repairs.awaits(link_id, subject)
-    }
-
     /// Credits rows that arrived to the repair that is waiting for them, if any. `raised` is how
     /// many of them raised a count. The link's round-trip time (`srtt`) sets how long the repair
     /// waits for more.

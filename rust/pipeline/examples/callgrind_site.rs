@@ -17,12 +17,12 @@ use std::sync::Arc;
 
 use gabion_pipeline::run::Progress;
 use gabion_pipeline::stats::RuleStats;
-use gabion_pipeline::{Batch, Check, Rules, Store};
+use gabion_pipeline::{Batch, Rules, Store};
 use gabion_rule::attributes::{Found, Resolver};
 use gabion_rule::lists::{Builder, list_of};
 use gabion_rule::policy::parse_file;
 use gabion_rule::program::Program;
-use gabion_rule::{FlagIdx, Key, KeyHasher, RuleIdx, RuleTable, Share};
+use gabion_rule::{FlagIdx, KeyHasher, RuleIdx, RuleTable, Share};
 use gabion_table::{RawMem, SubSpec, Table};
 
 const POLICY: &str = "
@@ -74,10 +74,6 @@ impl Store for Site {
     fn counters(&self, _zone: u16) -> Option<&Table<RawMem>> {
         Some(&self.table)
     }
-
-    fn legacy_key(&self, _check: &Check) -> Option<Key> {
-        None
-    }
 }
 
 impl Site {
@@ -92,9 +88,10 @@ impl Site {
         list.ok_or("no list")?.replace(plans.build(false).into());
         let rules = RuleTable::with_attributes(policy.rules, &policy.attributes);
         let rules = rules.map_err(|all| format!("{all:?}"))?;
-        let rules = rules.with_replayed_buckets();
         let specs = rules.rules().iter().zip(0..);
-        let specs = specs.map(|(rule, at)| SubSpec::of(rule).replayed(rules.lineage(at)));
+        let specs = specs.map(|(rule, at)| {
+            SubSpec::of(rule).with_lineage(rules.counter_name(at).unwrap_or_default())
+        });
         Ok(Site {
             program: Arc::clone(rules.program(b"bench").ok_or("no program")?),
             hasher: KeyHasher::new([7; 16]),

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 
 use gabion_admit::exact::Ruling;
 use gabion_admit::{Outcome, Verdict};
-use gabion_rule::{Counted, Holds, Key, Mode};
+use gabion_rule::{Counted, Holds, Mode};
 use gabion_table::limits::CHARGES_MAX;
 use gabion_table::{Charge, FailOpen, Table};
 
@@ -78,32 +78,18 @@ impl Check {
     }
 }
 
-/// How the charges of a batch are decided.
-struct Route {
-    /// One table call can decide them all.
-    one_call: bool,
-    /// Some token bucket is shared with release 0.1, so its hits are also exported; see `prepare`.
-    upgrading: bool,
-}
-
 /// The outcome of a batch that is charged, but not reported yet.
 #[derive(Clone, Copy, Debug)]
 pub struct Charged {
     denied: bool,
-    /// See [`Route::upgrading`].
-    upgrading: bool,
     now_ns: u64,
 }
 
 impl Charged {
-    /// The outcome of the fast path, `Batch::run`, which never takes a bucket of release 0.1.
+    /// The outcome of the fast path, `Batch::run`.
     #[inline(always)]
     pub(crate) fn in_one_call(denied: bool, now_ns: u64) -> Charged {
-        Charged {
-            denied,
-            upgrading: false,
-            now_ns,
-        }
+        Charged { denied, now_ns }
     }
 
     /// The time of the decision.
@@ -125,16 +111,13 @@ impl Batch {
         record: impl FnMut(Finding<'_>, bool),
     ) -> Summary<'_> {
         let charged = self.charge(store, now_ns);
-        self.report(store, charged, record)
+        self.report(charged, record)
     }
 
     /// The first half of [`Batch::decide`]: charges the counters, and sets each verdict.
     #[inline(always)]
     pub fn charge(&mut self, store: &impl Store, now_ns: u64) -> Charged {
-        let Route {
-            one_call,
-            upgrading,
-        } = self.prepare(store, now_ns);
+        let one_call = self.prepare(store, now_ns);
         let denied = match self.checks.first() {
             None => false,
             Some(first) if one_call && self.rulings.is_empty() => {
@@ -147,31 +130,19 @@ impl Batch {
             // `Retry-After`.
             waits::extend_hopeless(&self.checks, &mut self.charges);
         }
-        Charged {
-            denied,
-            upgrading,
-            now_ns,
-        }
+        Charged { denied, now_ns }
     }
 
     /// The second half of [`Batch::decide`]: passes each finding to `record`, and summarises them.
     #[inline(always)]
     pub fn report(
         &self,
-        store: &impl Store,
         charged: Charged,
         mut record: impl FnMut(Finding<'_>, bool),
     ) -> Summary<'_> {
-        let Charged {
-            denied,
-            upgrading,
-            now_ns,
-        } = charged;
+        let denied = charged.denied;
         let mut summary = Summary::new(denied, &self.checks, &self.charges);
         for finding in summary.findings() {
-            if upgrading {
-                export_legacy(store, finding, denied, now_ns);
-            }
             record(finding, denied);
             summary.add(finding);
         }
@@ -233,17 +204,13 @@ impl Batch {
         summary
     }
 
-    /// Builds the charges, applies manual bans and exemptions, and chooses how to decide.
-    ///
-    /// Release 0.1 counts a token bucket under another key, the *legacy* key. While such a member
-    /// is in the cluster, that key's usage is imported here, and `report` adds the new hits to it.
-    // spec: bkt-9
+    /// Builds the charges, applies manual bans and exemptions, and returns whether one table call
+    /// can decide them all.
     #[inline(always)]
-    fn prepare(&mut self, store: &impl Store, now_ns: u64) -> Route {
+    fn prepare(&mut self, store: &impl Store, now_ns: u64) -> bool {
         let checks = &mut *self.checks;
         let mut one_call = checks.len() <= CHARGES_MAX;
         let has_several = checks.len() > 1;
-        let mut upgrading = false;
         let zone = checks.first().map_or(0, |first| first.zone);
         let mut client = LazyClient::default();
         self.charges.clear();
@@ -270,38 +237,8 @@ impl Batch {
             one_call &= check.zone == zone && !check.is_impossible();
             one_call &= matches!(check.standing, Standing::Counted | Standing::Unlimited(_));
             one_call &= !check.is_metered(store) && check.ban == BanState::Off;
-            if let Some((table, key)) = legacy(store, check) {
-                table.import_legacy(check.index, check.key, key, now_ns);
-                upgrading = true;
-            }
         }
-        Route {
-            one_call,
-            upgrading,
-        }
-    }
-}
-
-/// The table and the legacy key of a token bucket that is shared with release 0.1.
-#[inline(always)]
-fn legacy<'s, S: Store>(store: &'s S, check: &Check) -> Option<(&'s Table<S::Mem>, Key)> {
-    let table = store.counters(check.zone)?;
-    if !table.needs_legacy_key(check.index) || !check.mode.counts() {
-        return None;
-    }
-    Some((table, store.legacy_key(check)?))
-}
-
-/// Also counts a finding's hits under its legacy key, which members of release 0.1 read.
-#[cold]
-fn export_legacy(store: &impl Store, finding: Finding<'_>, denied: bool, now_ns: u64) {
-    if let Some((table, key)) = legacy(store, finding.check) {
-        table.export_legacy(
-            finding.check.index,
-            key,
-            finding.recorded_hits(denied),
-            now_ns,
-        );
+        one_call
     }
 }
 

@@ -15,7 +15,7 @@
 
 use gabion_rule::attributes::{Found, Resolver, Source};
 use gabion_rule::queue::Tenant;
-use gabion_rule::{Entries, Key, LogValues, Matching, RuleIdx, RuleTable, without_query};
+use gabion_rule::{Entries, LogValues, Matching, RuleIdx, RuleTable, without_query};
 
 use super::Rules;
 
@@ -136,15 +136,6 @@ impl<'e> Descriptor<'e> {
         }
         self.with_attributes(table, |values| {
             Tenant::of_request(table, rules.hasher(), rule, values)
-        })
-    }
-
-    /// Implements [`super::Store::legacy_key`]: the key under which members of release 0.1 count
-    /// this request, if the rule is a token bucket.
-    pub fn legacy_key(self, rules: &impl Rules, rule: RuleIdx) -> Option<Key> {
-        let table = rules.table();
-        self.with_key(table, rule, |entries| {
-            table.legacy_key(rules.hasher(), rule, entries, rules.generation(rule))
         })
     }
 }

@@ -106,9 +106,6 @@ pub trait Store {
     type Mem: Mem;
     /// The table of a zone. Checks on a missing table fail open.
     fn counters(&self, zone: u16) -> Option<&Table<Self::Mem>>;
-    /// The check's [`RuleTable::legacy_key`], under which members of release 0.1 count a token
-    /// bucket. Called only during an upgrade from that release.
-    fn legacy_key(&self, check: &Check) -> Option<Key>;
     /// The slots in use. Checks that need them fail open (are admitted uncounted) if there is no
     /// such table.
     fn slots(&self) -> Option<&dyn Slots> {

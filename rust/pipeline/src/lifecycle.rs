@@ -43,7 +43,7 @@ mod waiting;
 use gabion_admit::exact::{Claim, Ending, Hold, Ruling};
 use gabion_rule::in_flight::Part;
 use gabion_rule::own_limits::rows::is_kin;
-use gabion_rule::{Counted, Holds, Key, RuleIdx};
+use gabion_rule::{Counted, Holds, RuleIdx};
 use gabion_table::in_flight::{Slot, Slots};
 use smallvec::SmallVec;
 
@@ -178,9 +178,6 @@ struct Pending {
     rule: RuleIdx,
     /// [`Holds::Nothing`] for a rule that counts the status.
     holds: Holds,
-    /// The key under which members of release 0.1 count it, during an upgrade. It must be computed
-    /// while the request's values are at hand.
-    legacy_key: Option<Key>,
     /// Whether the status is one that the rule does not charge.
     is_waived: bool,
 }
@@ -401,13 +398,12 @@ impl Pending {
             },
             rule: check.rule,
             holds: check.meter.holds,
-            legacy_key: None,
             is_waived: false,
         }
     }
 
-    /// As [`Pending::of`], with all that a late charge needs: the legacy key, and the *plan*, which
-    /// is the request's tier or rate under a token bucket. `None` if the rule has no counters.
+    /// As [`Pending::of`], with all that a late charge needs: the *plan*, which is the request's
+    /// tier or rate under a token bucket. `None` if the rule has no counters.
     fn under(check: &Check, host: &impl Host) -> Option<Self> {
         // Only the meter of a rule with slots, reservations or large units carries the name.
         let name = if check.meter.is_plain() {
@@ -415,13 +411,8 @@ impl Pending {
         } else {
             check.meter.name
         };
-        let table = host.counters(check.zone);
-        let is_legacy = table.is_some_and(|table| table.needs_legacy_key(check.index));
         let mut pending = Pending::of(check, name);
         pending.part.plan = host.catalog().plan_of(check);
-        if is_legacy {
-            pending.legacy_key = host.legacy_key(check);
-        }
         Some(pending)
     }
 }

@@ -114,7 +114,7 @@ impl Prepared {
             return None;
         }
         for (check, hasher) in checks.iter_mut().zip(&mut self.hashers) {
-            if table.needs_legacy_key(check.index) || table.has_refunds(check.index) {
+            if table.has_refunds(check.index) {
                 return None;
             }
             check.key = key(check, hasher.as_mut())?;
@@ -149,9 +149,5 @@ impl<M: Mem> Store for OneTable<'_, M> {
 
     fn counters(&self, _zone: u16) -> Option<&Table<M>> {
         Some(self.0)
-    }
-
-    fn legacy_key(&self, _check: &Check) -> Option<Key> {
-        None
     }
 }

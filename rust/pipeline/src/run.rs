@@ -234,16 +234,12 @@ fn admit<'b>(
 }
 
 /// The charge of a check whose rule only counts. `None` if the check still needs the slow path: it
-/// is a refund, is in another zone, has hits beyond 32 bits, or its rule has the extra (*legacy*)
-/// rows that members of release 0.1 read.
+/// is a refund, is in another zone, or has hits beyond 32 bits.
 #[inline(always)]
 fn plain_charge(check: &Check, zone: u16, table: &Table<impl Mem>) -> Option<Charge> {
     let hits = u32::try_from(check.hits).ok()?;
     let index = check.index;
     if check.zone != zone || check.refund {
-        return None;
-    }
-    if table.has_legacy_rows(index) {
         return None;
     }
     if let (Some(limit), Some(keys)) = (check.limit, table.denied_keys()) {
@@ -259,15 +255,15 @@ fn plain_charge(check: &Check, zone: u16, table: &Table<impl Mem>) -> Option<Cha
 /// never true.
 #[inline(always)]
 fn has_exceptions(table: &Table<impl Mem>) -> bool {
-    table.has_exceptions()
+    table.has_any_refunds()
         || table
             .denied_keys()
             .is_some_and(|keys| keys.has_exceptions())
 }
 
-/// Whether a rule has refunds or legacy keys, or an operator has banned or exempted a key or the
-/// client. The rules do not show these, since they arise at run time, so selection cannot mark such
-/// a request as rare.
+/// Whether a rule has refunds, or an operator has banned or exempted a key or the client. The rules
+/// do not show these, since they arise at run time, so selection cannot mark such a request as
+/// rare.
 #[cold]
 #[inline(never)]
 fn is_exception<S: Store>(
@@ -276,9 +272,7 @@ fn is_exception<S: Store>(
     now_ns: u64,
 ) -> bool {
     let mut rules = checks.iter().map(|check| check.index);
-    if table.has_exceptions()
-        && rules.any(|rule| table.has_refunds(rule) || table.needs_legacy_key(rule))
-    {
+    if table.has_any_refunds() && rules.any(|rule| table.has_refunds(rule)) {
         return true;
     }
     let Some(keys) = table.denied_keys() else {

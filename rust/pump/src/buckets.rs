@@ -65,14 +65,10 @@ struct Bucket {
 }
 
 impl Bucket {
-    /// `None` unless the rule is a replayed token bucket that members share.
-    ///
-    /// A bucket is replayed if it has a *lineage*: an id for its counters that stays the same when
-    /// its rate or burst changes. Any other bucket is replicated as plain totals, like a window.
-    /// The identity `LOCAL` marks a rule that is not replicated at all.
+    /// `None` unless the rule is a token bucket that members share.
     fn of(spec: &SubSpec) -> Option<Bucket> {
         let plan = *spec.plan.as_bucket()?;
-        if plan.lineage().is_none() || spec.identity == LOCAL {
+        if spec.identity == LOCAL {
             return None;
         }
         // `series` is only a pattern. `series.at(time)` gives the actual slot around a time.
@@ -93,20 +89,13 @@ impl Bucket {
     }
 
     /// By how much a row may differ from its history before it gets a checkpoint: 1% of the burst,
-    /// and at least an eighth of a hit. The member that grants an exact key's quota (its *owner*)
-    /// learns of the hits of a release 0.1 peer only from checkpoints, so with such a peer the 1%
-    /// does not apply. spec: bkt-6, bkt-9
-    fn tolerance_ticks(&self, has_legacy_peer: bool) -> u64 {
+    /// and at least an eighth of a hit. spec: bkt-6
+    fn tolerance_ticks(&self) -> u64 {
         let plan = &self.plan;
         // The *depth* is the burst in ticks. A request can bring a lower burst than the rule's, and
         // the plan's `epoch_ns` is then the refill time of the smallest such burst.
         let least_depth = plan.depth_ticks().min(plan.ticks(plan.epoch_ns()));
-        let share = if has_legacy_peer {
-            0
-        } else {
-            least_depth / 100
-        };
-        share.max((1 << plan.tick_shift()) / 8)
+        (least_depth / 100).max((1 << plan.tick_shift()) / 8)
     }
 
     /// Prepares a replay at `now_ns`. `refill` says which rate applied at each earlier time.
@@ -272,7 +261,7 @@ impl Buckets {
     /// its history on the wire, and the width and rate of its slots.
     pub(crate) fn names(&self) -> impl Iterator<Item = (RuleIdx, u64, Slot)> + '_ {
         let all = self.rules.iter();
-        all.map(|(rule, bucket)| (*rule, bucket.plan.lineage().unwrap_or(0), bucket.series))
+        all.map(|(rule, bucket)| (*rule, bucket.plan.lineage(), bucket.series))
     }
 
     /// Takes the rules and capacities of `new`. A carried debt is in its bucket's ticks, so it
@@ -452,7 +441,7 @@ impl Buckets {
         let Some(bucket) = self.rules.get(&rule) else {
             return false;
         };
-        let rows = rows.iter().filter(|row| row.is_replayed());
+        let rows = rows.iter().filter(|row| row.is_bucket());
         rows.flat_map(DirtyRow::slots).any(|(at_ns, _)| {
             let slot = bucket.series.at(at_ns);
             let mut excess = self.announced(m, rule, key, at_ns);

@@ -86,19 +86,6 @@ pub trait Counters {
         self.publish_remote(rule, key, epoch, total, now_ns)
     }
 
-    /// As `publish_remote`, for a token bucket's total whose increase may be old. Those hits are
-    /// dated at the start of their epoch rather than now, so refilled tokens are not charged again.
-    fn publish_undated(
-        &self,
-        rule: RuleIdx,
-        key: Key,
-        epoch: u64,
-        total: u64,
-        now_ns: u64,
-    ) -> Publish {
-        self.publish_remote(rule, key, epoch, total, now_ns)
-    }
-
     /// Raises the debt of a token bucket to what a replay of all members' hits has given, and
     /// returns the row's level. Counters without such buckets need not implement it.
     fn merge_level(
@@ -212,10 +199,6 @@ pub trait Counters {
     ) {
     }
 
-    /// Records whether members of release 0.1 are in the cluster. Token buckets then also count
-    /// their hits in that release's form.
-    fn set_legacy_peers(&self, _present: bool) {}
-
     /// The latest change of *incarnation*, the identity under which peers know this run of the
     /// member. `None` for counters that cannot record one.
     fn renewal(&self) -> Option<Renewal> {
@@ -243,7 +226,6 @@ pub trait Counters {
 macro_rules! delegate_by_rule {
     ($route:expr) => {
         delegate_by_rule!($route => publish_remote publish_remote_or_claim publish_remote_if_room);
-        delegate_by_rule!($route => publish_undated);
 
         fn capacity(&self, rule: RuleIdx) -> u64 {
             $route(self, rule).map_or(0, |(table, rule)| Table::capacity(table, rule))
@@ -319,9 +301,6 @@ macro_rules! delegate_by_rule {
             let Some((table, rule)) = $route(self, rule) else {
                 return true;
             };
-            // While a peer runs release 0.1, a token bucket has a second row in that release's
-            // form. Requests copy debt from it, so it must be cleared first.
-            Table::forget_legacy(table, rule, key);
             Table::forget(table, rule, key) != Forget::Busy
         }
     };
@@ -358,10 +337,6 @@ impl<M: Mem> Counters for Table<M> {
         f: &mut dyn FnMut(RuleIdx, Key),
     ) {
         Table::rewind(self, slots, by_ns, now_ns, f);
-    }
-
-    fn set_legacy_peers(&self, present: bool) {
-        Table::set_legacy_peers(self, present);
     }
 
     fn denied_keys(&self) -> Option<&Arc<DeniedKeys>> {

@@ -1,14 +1,13 @@
 //! Writes into the counter table what decisions need to know about the cluster, since requests
 //! cannot ask the gossip node.
 //!
-//! The gossip thread calls `Shares::turn` in each iteration of its loop. It writes three things:
+//! The gossip thread calls `Shares::turn` in each iteration of its loop. It writes two things:
 //!
 //! - Under `pace: paced`, each member spends only its share of a limit. The share depends on the
 //!   number of members, this member's rank among them and the replication lag, which together are a
 //!   [`Crowd`]. spec: pace-3
 //! - Under `pace: strict`, each member has a fixed share per window. After a clock step, it cannot
 //!   tell what it has admitted in the current window, so it waits for a new one. spec: pace-7
-//! - While a peer runs release 0.1, token buckets also count their hits in that release's form.
 
 use gabion_admit::Crowd;
 use gabion_node::{Node, Now};
@@ -23,8 +22,6 @@ pub(crate) struct Shares {
     idle_pause_ns: u64,
     /// When the [`Crowd`] is next written, in monotonic time.
     due_ns: u64,
-    /// Whether a peer runs release 0.1, as last written; `None` before the first turn.
-    legacy_peers: Option<bool>,
     /// Cluster time minus monotonic time at the last turn.
     offset_ns: Option<i128>,
 }
@@ -34,7 +31,6 @@ impl Shares {
         Shares {
             idle_pause_ns,
             due_ns: 0,
-            legacy_peers: None,
             offset_ns: None,
         }
     }
@@ -45,10 +41,6 @@ impl Shares {
         let before_ns = self.offset_ns.replace(offset_ns).unwrap_or(offset_ns);
         if (offset_ns - before_ns).unsigned_abs() > u128::from(CLOCK_JUMP_NS) {
             table.forget_before(now.cluster_ns);
-        }
-        let legacy_peers = node.has_legacy_peer();
-        if self.legacy_peers.replace(legacy_peers) != Some(legacy_peers) {
-            table.set_legacy_peers(legacy_peers);
         }
         if now.mono_ns < self.due_ns {
             return;

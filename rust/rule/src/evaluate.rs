@@ -285,10 +285,7 @@ impl RuleTable {
     ) -> Result<Option<u32>, Dropped> {
         if let Some(test) = self.own_flag(rule) {
             test.check(&entries, environment, |hasher| {
-                // The key of generation 0, so that a reset does not change which keys a percentage
-                // selects. `legacy_key` is the key as release 0.1 computes it, which all rollouts
-                // use.
-                let key = self.legacy_key(hasher, rule, entries.entries, 0);
+                let key = self.rollout_key(hasher, rule, entries.entries);
                 key.ok_or(Dropped::Unreadable)
             })?;
         }
@@ -385,7 +382,7 @@ impl RuleTable {
         let rollout_key = |hasher: &KeyHasher| {
             let mut entries = KeyEntries::new();
             self.read_key(rule, values, &mut entries)?;
-            let key = self.legacy_key(hasher, rule, &entries, 0);
+            let key = self.rollout_key(hasher, rule, &entries);
             key.ok_or(Dropped::Unreadable)
         };
         let mut charge = self.rule(rule).and_then(|rule| rule.charge.as_ref());

@@ -55,8 +55,9 @@ pub struct RuleTable {
     /// Each rule's options that are stored outside `Rule`.
     extensions: Vec<Extensions>,
     identities: Vec<CounterIdentity>,
-    /// The identities hashed into keys. Equal to `identities`, except for token buckets after
-    /// [`RuleTable::with_replayed_buckets`].
+    /// The identities hashed into keys. Equal to `identities`, except that the identity of a token
+    /// bucket does not depend on its rate or burst, so that its counters survive a change of
+    /// either. spec: bkt-1
     pub(crate) key_identities: Vec<CounterIdentity>,
     digests: Vec<LimitDigest>,
     /// All rules, sorted by domain and name.
@@ -134,7 +135,7 @@ impl RuleTable {
                 .any(|options| Queue::of(options).is_some()),
             any_delays: extensions.iter().any(|options| options.delay.is_some()),
             names,
-            key_identities: identities.clone(),
+            key_identities: stable_identities(&rules),
             identities,
             digests,
             groups,
@@ -154,8 +155,7 @@ impl RuleTable {
         Ok(table.with_meters())
     }
 
-    /// Computes each rule's [`Meter`]. A meter holds the name of its counters, so this runs again
-    /// when the key identities change.
+    /// Computes each rule's [`Meter`].
     fn with_meters(mut self) -> RuleTable {
         self.meters = self
             .rules
@@ -218,20 +218,10 @@ impl RuleTable {
         self.any_exact | self.any_holds | self.any_queues
     }
 
-    /// Makes the keys of token buckets independent of rate and burst, so that their counters
-    /// survive a change of either. This is for *replayed* buckets, whose debt is computed from the
-    /// replicated history of hits.
-    // spec: bkt-1
-    pub fn with_replayed_buckets(mut self) -> RuleTable {
-        self.key_identities = stable_identities(&self.rules);
-        self.with_meters()
-    }
-
-    /// The rate-independent id of a token bucket's counters. `None` for any other rule, or without
-    /// [`RuleTable::with_replayed_buckets`].
+    /// The rate-independent id of a token bucket's counters. `None` for any other rule.
     pub fn lineage(&self, rule: RuleIdx) -> Option<u64> {
         let stable = self.key_identities.get(usize::from(rule))?;
-        // Only the identities of token buckets are changed by `with_replayed_buckets`.
+        // The two identities differ only for a token bucket.
         if *stable == self.identities[usize::from(rule)] {
             return None;
         }
@@ -279,17 +269,16 @@ impl RuleTable {
         self.key_with_identities(&self.key_identities, hasher, rule, entries, era)
     }
 
-    /// [`RuleTable::key`] as release 0.1 computes it, ignoring
-    /// [`RuleTable::with_replayed_buckets`]. Partial rollouts of flags also use this key.
-    // spec: bkt-9
-    pub fn legacy_key(
+    /// The hash by which a flag's percentage selects keys. Unlike [`RuleTable::key`], it depends on
+    /// a token bucket's rate. It must not change, or a stored percentage would select other keys.
+    pub fn rollout_key(
         &self,
         hasher: &KeyHasher,
         rule: RuleIdx,
         entries: &[(&[u8], &[u8])],
-        era: u32,
     ) -> Option<Key> {
-        self.key_with_identities(&self.identities, hasher, rule, entries, era)
+        // A reset must not change the selection, so the generation is always 0.
+        self.key_with_identities(&self.identities, hasher, rule, entries, 0)
     }
 
     /// A faster [`RuleTable::key`], for a rule that counts each value of a single entry, and has no

@@ -6,8 +6,8 @@
 //! A [`Sub`] describes the rows of one rule. A row has two key words and a *head*, followed by a
 //! *ring* of local counts and then the remote totals, one word per epoch. A window's head holds its
 //! current epoch and local count. A token bucket's head holds its theoretical arrival time (TAT),
-//! at which it is full again. A token bucket is either *replayed* from the times of its hits (see
-//! `bucket`), or replicates totals per epoch (see `legacy`).
+//! at which it is full again. Members *replay* a token bucket from the times of its hits (see
+//! `bucket`).
 //!
 //! Other terms:
 //!
@@ -19,10 +19,6 @@
 //!   members. The *driver* is the thread that replicates them.
 //! - Under `paced` and `strict`, a member admits only its *share* of the limit. A `strict` share is
 //!   fixed. A `paced` share is a part of the remaining quota for each short *slice* of time.
-//! - A token bucket has a *lineage* if and only if it is replayed. That is an id of its counters
-//!   which stays the same when its rate or burst changes.
-
-use std::ops::RangeInclusive;
 
 use crate::Table;
 use crate::carry::OldRow;
@@ -31,15 +27,13 @@ use crate::dirty::Counts;
 use crate::front::Front;
 use crate::layout::{LINE, NARROW_LIMIT, Pool, RING, Sub, rows_for};
 use crate::limits::{
-    HEAD_AHEAD_EPOCHS_MIN, HEAD_AHEAD_NS, REMOTE_AHEAD_EPOCHS_GCRA_MAX, REMOTE_AHEAD_EPOCHS_MAX,
-    REMOTE_GRACE_EPOCHS,
+    HEAD_AHEAD_EPOCHS_MIN, HEAD_AHEAD_NS, REMOTE_AHEAD_EPOCHS_MAX, REMOTE_GRACE_EPOCHS,
 };
 use crate::mem::Mem;
 use crate::row::ring_index;
 use crate::types::{DirtyRow, SubSpec};
 use crate::word::{
-    COMMON_GEN_MASK, HeadFormat, NARROW, Spot, WIDE, epoch_ahead, tagged, tagged_epoch,
-    tagged_is_of, with_tat,
+    HeadFormat, NARROW, Spot, WIDE, epoch_ahead, tagged, tagged_epoch, tagged_is_of, with_tat,
 };
 use crate::worth::Worth;
 use gabion_admit::period::{Periods, Priority};
@@ -70,8 +64,8 @@ fn row_shape(plan: &Plan) -> RowShape {
         // The ring has a spare word, so that a closing bucket never overwrites a counted one.
         // Remote totals cover the counted epochs, one past and two future ones.
         Plan::Window(w) => (usize::from(w.closed) + 1, usize::from(w.closed) + 4),
-        // Local counts of this epoch and the last; remote totals of the last, this and the next. A
-        // replayed bucket uses those three words as `bucket.rs` describes.
+        // Local counts of this time slot and the last, and the three words that `bucket.rs`
+        // describes.
         Plan::Gcra(_) => (2, 3),
     };
     // One more word holds a `paced` row's count at the start of its slice. If a window counts in
@@ -111,8 +105,7 @@ impl Sub {
     /// Describes the rows of a rule.
     ///
     /// Some fields get placeholders here. The layout later sets those that place the rows in the
-    /// table: `pool`, `sets`, `first_set`, `front`, `large` and `from_top`. It also sets `twin`, a
-    /// hidden rule that counts a token bucket as release 0.1 does. A migration sets
+    /// table: `pool`, `sets`, `first_set`, `front`, `large` and `from_top`. A migration sets
     /// `inherits_from`.
     pub(crate) fn new(rule: RuleIdx, spec: &SubSpec) -> Sub {
         let RowShape {
@@ -125,7 +118,6 @@ impl Sub {
         Sub {
             rule,
             identity: spec.identity,
-            twin: None,
             pool: Pool::default(),
             plan: spec.plan,
             format: if wide { WIDE } else { NARROW },
@@ -152,7 +144,6 @@ impl Sub {
             // All rules share the table, so the top byte of each key word has half of the rule
             // index.
             key_marks: rule.to_le_bytes().map(|byte| u64::from(byte) << 56),
-            key_gen_mask: COMMON_GEN_MASK,
             ahead_max: ahead_max(&spec.plan),
             ring,
             remote_at: RING + ring,
@@ -170,12 +161,6 @@ impl Sub {
         self.plan.as_bucket()
     }
 
-    /// Whether it is a token bucket that is replicated by replaying its hits.
-    #[inline]
-    pub(crate) fn is_replayed(&self) -> bool {
-        self.plan.lineage().is_some()
-    }
-
     /// Passes to `add` the numbers that define the unit of a row's head. They go into the layout
     /// digest, on which two processes must agree to share a table. A TAT depends on the bucket's
     /// rate, whereas a window's head holds a plain count.
@@ -184,8 +169,8 @@ impl Sub {
             Plan::Window(_) => {}
             Plan::Gcra(g) => {
                 let (multiplier, shift) = g.rate();
-                let units = [multiplier, shift.into(), g.tick_shift().into()];
-                g.lineage().into_iter().chain(units).for_each(add);
+                let units = [g.lineage(), multiplier, shift.into(), g.tick_shift().into()];
+                units.into_iter().for_each(add);
             }
         }
     }
@@ -196,25 +181,26 @@ impl Sub {
             (Plan::Window(a), Plan::Window(b)) => {
                 (a.bucket_ns, a.closed) == (b.bucket_ns, b.closed)
             }
-            // Totals are numbered by epoch, so its length must stay. A replayed bucket needs only
-            // its debt, and the copy skips its other words if their settings differ.
-            (Plan::Gcra(a), Plan::Gcra(b)) => self.is_replayed() || a.epoch_ns() == b.epoch_ns(),
+            // A bucket needs only its debt, and the copy skips its other words if their settings
+            // differ.
+            (Plan::Gcra(_), Plan::Gcra(_)) => true,
             _ => false,
         };
         same_kind && (old.ring, old.remote) == (self.ring, self.remote)
     }
 
-    /// The epochs, relative to the current one, for which remote totals are accepted.
+    /// Whether a remote total is accepted for the epoch that is `ahead` of the current epoch.
     ///
     /// A window accepts its counted epochs, one earlier epoch, and two later ones for peers whose
-    /// clocks are ahead. With 5 closed buckets that is `-6..=2`. A token bucket accepts `-1..=1`.
-    /// The row has one word for each of these epochs.
-    pub(crate) fn remote_epochs(&self) -> RangeInclusive<i64> {
+    /// clocks are ahead. With 5 closed buckets that is `-6..=2`, and the row has one word for each
+    /// of these epochs. A token bucket takes no totals.
+    pub(crate) fn accepts_remote(&self, ahead: i64) -> bool {
         match &self.plan {
             Plan::Window(w) => {
-                -(i64::from(w.closed) + REMOTE_GRACE_EPOCHS)..=REMOTE_AHEAD_EPOCHS_MAX
+                let oldest = -(i64::from(w.closed) + REMOTE_GRACE_EPOCHS);
+                (oldest..=REMOTE_AHEAD_EPOCHS_MAX).contains(&ahead)
             }
-            Plan::Gcra(_) => -1..=REMOTE_AHEAD_EPOCHS_GCRA_MAX,
+            Plan::Gcra(_) => false,
         }
     }
 
@@ -239,9 +225,8 @@ impl Sub {
                 }
                 Some((self.offset(RING + ring_index(self, epoch)), word))
             }
-            // A local count of 0 records the epoch in which the row was created. That decides how
-            // much of a remote total is charged, since an evicted row of the key may have been
-            // charged part of it. An inherited row has that word already. spec: adm-15
+            // A local count of 0 keeps `can_free` from ending a new row, which owes nothing until
+            // its first charge. An inherited row has such a word already.
             Plan::Gcra(g) if ancestor.is_none() => {
                 let (epoch, _) = g.split(now_ns);
                 Some((RING + (epoch & 1) as usize, tagged(generation, epoch, 0)))
@@ -268,13 +253,13 @@ impl Sub {
 }
 
 impl RowOp {
-    /// The limit that applies to this operation: its own override, or else the rule's. A replayed
-    /// token bucket lets an override only lower its burst, and other token buckets ignore it.
+    /// The limit that applies to this operation: its own override, or else the rule's. An override
+    /// can only lower the burst of a token bucket.
     #[inline(always)]
     pub(crate) fn limit_in(self, sub: &Sub) -> u32 {
         match (&sub.plan, self.limit) {
             (Plan::Window(_), Some(limit)) => limit,
-            (Plan::Gcra(plan), Some(burst)) if plan.lineage().is_some() => burst.min(plan.burst()),
+            (Plan::Gcra(plan), Some(burst)) => burst.min(plan.burst()),
             (plan, _) => plan.limit(),
         }
     }
@@ -307,7 +292,7 @@ impl<M: Mem> Table<M> {
             (Plan::Window(plan), Some(limit)) => {
                 self.charge_limited(sub, plan.with_limit(limit), fmt, spot, hits, act, now_ns)
             }
-            (Plan::Gcra(plan), Some(burst)) if plan.lineage().is_some() => {
+            (Plan::Gcra(plan), Some(burst)) => {
                 self.charge_bucket(sub, &plan.with_burst(burst), fmt, spot, hits, act, now_ns)
             }
             (Plan::Gcra(plan), _) => self.charge_bucket(sub, plan, fmt, spot, hits, act, now_ns),
@@ -333,10 +318,8 @@ impl<M: Mem> Table<M> {
                 // expired head with a negative age is from before a clock step, and is not kept.
                 age < 0 || age > i64::from(plan.closed) + 1
             }
-            // A bucket is kept while any of its words is within two epochs of now. Remote totals,
-            // which are accepted within one epoch, show what was already charged. A local count can
-            // be two epochs ahead and still be exported, and one from two epochs ago shows that the
-            // row is older than the oldest total.
+            // A bucket is kept while any of its words is within two time slots of now, because the
+            // driver may not have collected those hits yet.
             Plan::Gcra(_) => !(RING..sub.remote_at + sub.remote).any(|i| {
                 let word = self.mem.load(sub.row(spot.slot) + i);
                 let age = epoch_ahead(&self.mem, now, tagged_epoch(word));
@@ -355,13 +338,12 @@ impl<M: Mem> Table<M> {
     ) -> Result<(), u64> {
         match &sub.plan {
             Plan::Window(plan) => self.export_window(sub, plan, sub.format, spot, now_ns, out)?,
-            Plan::Gcra(plan) if sub.is_replayed() => {
-                // A replayed bucket exports the time of each first hit in place of an epoch.
+            Plan::Gcra(plan) => {
+                // A bucket exports the time of each first hit in place of an epoch.
                 for (first_ns, hits) in self.local_slots(sub, plan, spot, now_ns) {
                     out.push(first_ns | DirtyRow::TIMED, hits);
                 }
             }
-            Plan::Gcra(plan) => self.export_bucket(sub, spot, plan.split(now_ns).0, out),
         }
         Ok(())
     }
@@ -369,7 +351,7 @@ impl<M: Mem> Table<M> {
     /// Adjusts a live row to a clock that stepped back `by_ns` to `now_ns`. spec: pmp-14
     pub(crate) fn rewind_row(&self, sub: &Sub, spot: Spot, by_ns: u64, now_ns: u64) -> Rewound {
         match &sub.plan {
-            Plan::Gcra(plan) if sub.is_replayed() => {
+            Plan::Gcra(plan) => {
                 self.rewind_level(sub, plan, spot, by_ns, now_ns);
                 Rewound::Done
             }
@@ -385,9 +367,7 @@ impl<M: Mem> Table<M> {
                     Rewound::Contended
                 }
             }
-            // A token bucket that is not replayed is left to `charge_bucket`, which clamps its debt
-            // and replaces a TAT that is too far ahead.
-            _ => Rewound::Unaffected,
+            Plan::Window(_) => Rewound::Unaffected,
         }
     }
 }

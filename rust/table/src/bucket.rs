@@ -1,4 +1,4 @@
-//! Rows of replayed token buckets, which record when local hits happened. The driver replays the
+//! Rows of token buckets, which record when local hits happened. The driver replays the
 //! hits of all members, and merges the resulting debt (tokens spent and not yet refilled) back into
 //! the row. Hits are grouped by *slot*, which here means an interval of time.
 //!
@@ -54,7 +54,7 @@ pub struct Level {
 }
 
 impl<M: Mem> Table<M> {
-    /// Raises a replayed bucket's debt to at least `debt_ticks`, claiming a row if need be. Returns
+    /// Raises a token bucket's debt to at least `debt_ticks`, claiming a row if need be. Returns
     /// its level, or `None` when it has no row, or has hits more than one slot after `now_ns`.
     /// spec: bkt-4
     pub fn merge_level(
@@ -79,7 +79,7 @@ impl<M: Mem> Table<M> {
         announced: Announced<'_>,
         now_ns: u64,
     ) -> Option<Level> {
-        let sub = self.sub(rule).filter(|sub| sub.is_replayed())?;
+        let sub = self.sub(rule)?;
         let plan = sub.gcra()?;
         let lookup = Lookup::of(sub, key);
         // The ceiling word can describe at most `u32::MAX` hits.
@@ -136,7 +136,7 @@ impl<M: Mem> Table<M> {
         })
     }
 
-    /// Moves a replayed bucket back with a clock that stepped back `by_ns` to `now_ns`, so that it
+    /// Moves a token bucket back with a clock that stepped back `by_ns` to `now_ns`, so that it
     /// owes what it did before. Never raises the debt. spec: pmp-14
     pub(crate) fn rewind_level(
         &self,
@@ -175,8 +175,7 @@ impl<M: Mem> Table<M> {
     #[inline(always)]
     pub(crate) fn debt(&self, sub: &Sub, plan: &GcraPlan, spot: Spot, ahead: i64) -> u64 {
         let debt = plan.debt(ahead);
-        // Only a replayed bucket has a `lineage`, and so a ceiling word.
-        if debt < plan.debt_max_ticks() || plan.lineage().is_none() {
+        if debt < plan.debt_max_ticks() {
             return debt;
         }
         let ceiling = self

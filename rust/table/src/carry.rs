@@ -103,11 +103,10 @@ impl<M: Mem> Table<M> {
     pub fn inherit(&mut self, rules: &[SubSpec], old: &Arc<Table<M>>, old_rules: &[SubSpec]) {
         self.link_to(rules, old, old_rules);
         // The header's state outlives the table. In order: the start of counting and the membership
-        // that shares depend on, whether release 0.1 is in the cluster, the identity under which
-        // counts are replicated, the epochs with lost counts, the number of the last rebuild after
-        // a reset, and the rules that have had refunds.
+        // that shares depend on, the identity under which counts are replicated, the epochs with
+        // lost counts, the number of the last rebuild after a reset, and the rules that have had
+        // refunds.
         self.inherit_shares(old);
-        self.set_legacy_peers(old.has_legacy_peers());
         self.set_renewal(old.renewal());
         self.inherit_losses(old);
         self.set_rebuilds(old.rebuilds());
@@ -120,10 +119,9 @@ impl<M: Mem> Table<M> {
             (rules.len(), old_rules.len()),
             (self.layout.subs.len(), old.layout.subs.len())
         );
-        let ancestors = old.layout.all().map(|sub| (sub.identity, sub));
+        let ancestors = old.layout.subs.iter().map(|sub| (sub.identity, sub));
         let ancestors: BTreeMap<CounterIdentity, &Sub> = ancestors.collect();
-        // Twins are hidden rules that count token buckets as release 0.1 does.
-        for sub in self.layout.subs.iter_mut().chain(&mut self.layout.twins) {
+        for sub in &mut self.layout.subs {
             // Equal identities imply equal shapes, but rows are copied word by word, so check.
             let ancestor = ancestors
                 .get(&sub.identity)
@@ -138,15 +136,15 @@ impl<M: Mem> Table<M> {
 
     /// The rules that inherit, by the index of their counterpart in the predecessor.
     fn successors(&self) -> BTreeMap<RuleIdx, &Sub> {
-        let all = self.layout.all();
+        let all = self.layout.subs.iter();
         all.filter_map(|sub| Some((sub.inherits_from?, sub)))
             .collect()
     }
 
     /// The live rows of each set.
     fn sets(&self) -> impl Iterator<Item = impl Iterator<Item = Row<'_>>> {
-        let pools = self.layout.pools.iter();
-        pools.flat_map(move |pool| (0..pool.sets).map(move |set| self.rows_in(pool, set)))
+        let pool = &self.layout.pool;
+        (0..pool.sets).map(move |set| self.rows_in(pool, set))
     }
 
     /// Adds the statistics of `old`, so that exported counters never decrease. Call it once, when
@@ -291,7 +289,7 @@ impl<M: Mem> OldRow<M> {
     #[cold]
     fn find(predecessor: &Predecessor<M>, rule: RuleIdx, key: Key) -> Option<Self> {
         let old = predecessor.unfinished()?;
-        let sub = old.layout.any(rule)?;
+        let sub = old.sub(rule)?;
         let lookup = Lookup::of(sub, key);
         let spot = old.find(sub, sub.format, &lookup, key);
         let spot = spot.filter(|spot| sub.format.is_live(spot.head))?;
@@ -299,9 +297,8 @@ impl<M: Mem> OldRow<M> {
     }
 
     fn sub(&self) -> &Sub {
-        let layout = &self.old.layout;
-        // `find` has checked that the rule exists, so the fallback is never used.
-        layout.any(self.rule).unwrap_or(&layout.subs[0])
+        // `find` has checked that the rule exists.
+        &self.old.layout.subs[usize::from(self.rule)]
     }
 
     fn worth(&self, now_ns: u64) -> Worth {
@@ -315,7 +312,7 @@ impl<M: Mem> OldRow<M> {
         let sub = self.sub();
         // Hits in time slots of another rate or width are not copied, because they were already
         // replicated under those settings. spec: bkt-7
-        if successor.is_replayed() && slot_settings(successor) != slot_settings(sub) {
+        if slot_settings(successor) != slot_settings(sub) {
             return None;
         }
         // The new row can have one more word, as when its rule has become `paced`.

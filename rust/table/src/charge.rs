@@ -18,8 +18,7 @@
 //! - A `View` is a window's row as read: the epoch to count in, the hits that count, and the head's
 //!   age in epochs. A head is *void* if it is implausibly far ahead, because the clock stepped
 //!   back.
-//! - A token bucket's *debt* is its TAT minus now, in *ticks*. It has a `lineage` if it is
-//!   *replayed*, which means that members replicate the times of their hits and not totals.
+//! - A token bucket's *debt* is its TAT minus now, in *ticks*.
 //!
 //! `planted` is true only when the model checker injects a bug.
 
@@ -156,14 +155,14 @@ impl<M: Mem> Table<M> {
                 }
             }
             if self.mem.planted(Fault::MarkBeforeReserve) {
-                self.mark_dirty(sub, spot.slot);
+                self.mark_dirty(spot.slot);
             }
             let count = view.current.saturating_add(u64::from(hits));
             // spec: adm-3. One CAS from the head that everything above was computed from.
             let new = fmt.with(spot.head, view.epoch, count.min(fmt.count_max()));
             match self.mem.cas(sub.row(spot.slot) + HEAD, spot.head, new) {
                 Ok(_) => {
-                    self.mark_reserved(sub, spot.slot);
+                    self.mark_reserved(spot.slot);
                     let used = view.used.saturating_add(u64::from(hits));
                     spot.head = new;
                     let mut reading = self.reading(sub, plan, spot, now, &View { used, ..view });
@@ -301,7 +300,7 @@ impl<M: Mem> Table<M> {
     ///
     /// If `Saturate` can add nothing, as when a dry run has emptied the bucket, the TAT stays as it
     /// is. `with_tat` takes only the TAT's bits from its second argument, so passing the head keeps
-    /// it. A replayed bucket replicates only the hits that have added debt here.
+    /// it. The bucket replicates only the hits that have added debt here.
     #[allow(clippy::too_many_arguments)]
     #[inline]
     pub(crate) fn charge_bucket(
@@ -345,7 +344,7 @@ impl<M: Mem> Table<M> {
                 return alive.then(|| Verdict::allowed(plan.reading(debt)));
             }
             if self.mem.planted(Fault::MarkBeforeReserve) {
-                self.mark_dirty(sub, spot.slot);
+                self.mark_dirty(spot.slot);
             }
             // A stalled dry run must not lower a TAT that others have written meanwhile.
             let tat = if after == debt && ahead > 0 && !void {
@@ -353,16 +352,13 @@ impl<M: Mem> Table<M> {
             } else {
                 now.wrapping_add(after)
             };
-            let mut recorded = hits;
-            if plan.lineage().is_some() {
-                // What a dry run could not add here must not become debt elsewhere.
-                recorded = u32::try_from((after - debt) >> plan.tick_shift()).unwrap_or(hits);
-                self.note_first_hit(sub, plan, spot, now_ns);
-            }
+            // What a dry run could not add here must not become debt elsewhere.
+            let recorded = u32::try_from((after - debt) >> plan.tick_shift()).unwrap_or(hits);
+            self.note_first_hit(sub, plan, spot, now_ns);
             match self.mem.cas(at, spot.head, with_tat(spot.head, tat)) {
                 Ok(_) => {
                     self.add_local(sub, plan, fmt, spot, recorded, now_ns);
-                    self.mark_reserved(sub, spot.slot);
+                    self.mark_reserved(spot.slot);
                     let reading = plan.reading(after);
                     return Some(match admitted {
                         Ok(_) => Verdict::allowed(reading),
@@ -417,11 +413,6 @@ impl<M: Mem> Table<M> {
                 return;
             }
             if self.mem.cas(at, old, new).is_ok() {
-                // The word has moved to a new epoch, and no longer shows how old the row is. A
-                // bucket that replicates totals needs to know that (see `legacy`).
-                if (!ours || ahead != 0) && plan.lineage().is_none() {
-                    self.keep_creation_epoch(sub, fmt, spot, epoch);
-                }
                 return;
             }
         }
@@ -429,11 +420,11 @@ impl<M: Mem> Table<M> {
 
     /// Marks a row dirty after a charge, so that the gossip thread replicates its new count.
     #[inline(always)]
-    pub(crate) fn mark_reserved(&self, sub: &Sub, slot: usize) {
+    pub(crate) fn mark_reserved(&self, slot: usize) {
         let skip =
             self.mem.planted(Fault::SkipDirtyMark) || self.mem.planted(Fault::MarkBeforeReserve);
         if !skip {
-            self.mark_dirty(sub, slot);
+            self.mark_dirty(slot);
         }
     }
 }

@@ -236,7 +236,7 @@ impl<M: Mem> Table<M> {
             // The driver (the gossip thread) may not have sent the counts that came from the
             // previous table, so the row is marked for replication.
             if ancestor.is_some() {
-                self.mark_dirty(sub, spot.slot);
+                self.mark_dirty(spot.slot);
             }
             self.count_rows(sub, 1);
             self.note(Stat::Claims, 1);

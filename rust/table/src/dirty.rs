@@ -20,13 +20,15 @@
 // defines: adm-29
 
 use crate::Table;
-use crate::layout::{AT_DRAIN, AT_SWEEP, HEAD, Pool, RING, Sub};
+use crate::layout::{AT_DRAIN, AT_SWEEP, HEAD, RING, Sub};
 use crate::limits::{EXPORT_LOOKBACK_NS, LARGE_FROM_ROWS};
 use crate::mem::{Fault, Mem};
 use crate::pool::Row;
 use crate::stats::Stat;
 use crate::types::DirtyRow;
-use crate::word::{HeadFormat, Spot, epoch_ahead, index, tagged_count, tagged_epoch, tagged_is_of};
+use crate::word::{
+    HeadFormat, NARROW, Spot, epoch_ahead, index, tagged_count, tagged_epoch, tagged_is_of,
+};
 use gabion_admit::WindowPlan;
 use gabion_rule::{Key, RuleIdx};
 
@@ -34,13 +36,13 @@ impl<M: Mem> Table<M> {
     /// Marks a row whose local count rose. Costs one load if it is marked already. If a worker is
     /// killed between the two levels, `sweep` repairs the mark.
     #[inline(always)]
-    pub(crate) fn mark_dirty(&self, sub: &Sub, slot: usize) {
-        let bit = sub.pool.first_bit + slot;
-        let low = bit / 64;
+    pub(crate) fn mark_dirty(&self, slot: usize) {
+        let low = slot / 64;
         let high = low / 64;
         // SeqCst load after the CAS of the head; pairs with the driver's swap.
-        if self.mem.load_seq(self.layout.dirty0 + low) >> (bit % 64) & 1 == 0 {
-            self.mem.fetch_or(self.layout.dirty0 + low, 1 << (bit % 64));
+        if self.mem.load_seq(self.layout.dirty0 + low) >> (slot % 64) & 1 == 0 {
+            self.mem
+                .fetch_or(self.layout.dirty0 + low, 1 << (slot % 64));
             let at = self.layout.dirty1 + high;
             if self.mem.load_seq(at) >> (low % 64) & 1 == 0 {
                 self.mem.fetch_or(at, 1 << (low % 64));
@@ -74,9 +76,8 @@ impl<M: Mem> Table<M> {
     }
 
     /// Whether the row has changed since it was last drained.
-    pub(crate) fn is_dirty(&self, sub: &Sub, slot: usize) -> bool {
-        let bit = sub.pool.first_bit + slot;
-        self.mem.load(self.layout.dirty0 + bit / 64) >> (bit % 64) & 1 == 1
+    pub(crate) fn is_dirty(&self, slot: usize) -> bool {
+        self.mem.load(self.layout.dirty0 + slot / 64) >> (slot % 64) & 1 == 1
     }
 
     /// Calls `f` with the recent local counts of each live row that changed since it was last
@@ -92,7 +93,7 @@ impl<M: Mem> Table<M> {
         let start = index(self.mem.load(AT_DRAIN)) % words;
         let mut left = budget;
         // Such a table exceeds the CPU caches.
-        if self.layout.slots >= LARGE_FROM_ROWS {
+        if self.layout.pool.slots() >= LARGE_FROM_ROWS {
             self.prefetch_dirty(start, budget);
         }
         for high in (start..words).chain(0..start) {
@@ -126,8 +127,8 @@ impl<M: Mem> Table<M> {
                 let low = high * 64 + lows.trailing_zeros() as usize;
                 // A word that is 0 by now has 64 trailing zeros, and `% 64` keeps that in range.
                 let first = self.mem.load(self.layout.dirty0 + low).trailing_zeros() % 64;
-                let (pool, slot) = self.layout.locate(low * 64 + first as usize);
-                self.mem.prefetch(pool.row(slot));
+                self.mem
+                    .prefetch(self.layout.pool.row(low * 64 + first as usize));
                 lows &= lows - 1;
                 budget -= 1;
             }
@@ -147,7 +148,7 @@ impl<M: Mem> Table<M> {
         if self.mem.planted(Fault::DrainClearsAfterRead) {
             let mut rows = self.mem.load(at);
             while rows != 0 {
-                self.drain_row(low * 64 + rows.trailing_zeros() as usize, now_ns, f);
+                self.export(low * 64 + rows.trailing_zeros() as usize, now_ns, f);
                 rows &= rows - 1;
                 *left = left.saturating_sub(1);
             }
@@ -166,41 +167,24 @@ impl<M: Mem> Table<M> {
                 return false;
             }
             *left -= 1;
-            self.drain_row(low * 64 + rows.trailing_zeros() as usize, now_ns, f);
+            self.export(low * 64 + rows.trailing_zeros() as usize, now_ns, f);
             rows &= rows - 1;
         }
         true
     }
 
-    fn drain_row(&self, bit: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
-        let (pool, slot) = self.layout.locate(bit);
-        self.export(pool, slot, now_ns, f);
-    }
-
     /// Calls `f` with the local counts of row `slot`, if it is live. A row that is reused meanwhile
     /// is read again, or left to its next mark.
-    pub(crate) fn export(
-        &self,
-        pool: &Pool,
-        slot: usize,
-        now_ns: u64,
-        f: &mut dyn FnMut(DirtyRow),
-    ) {
+    pub(crate) fn export(&self, slot: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
+        let pool = &self.layout.pool;
         let base = pool.row(slot);
         // SeqCst: after the swap of the dirty word; pairs with the worker's CAS of the head.
         let mut head = self.mem.load_seq(base + HEAD);
-        while self.layout.format_in(pool).is_live(head) {
+        while NARROW.is_live(head) {
             if let Some(Row { sub, key, spot }) = self.identify(pool, Spot { slot, head }) {
                 let generation = sub.format.generation(head);
                 let mut counts = Counts {
-                    row: blank(
-                        // A twin (the hidden copy of a token bucket for release 0.1) is exported
-                        // under its bucket's index, which is the lower one.
-                        sub.twin.map_or(sub.rule, |twin| twin.min(sub.rule)),
-                        key,
-                        pool.first_bit + slot,
-                        generation,
-                    ),
+                    row: blank(sub.rule, key, slot, generation),
                     f: &mut *f,
                 };
                 if let Err(newer) = self.export_counts(sub, spot, now_ns, &mut counts) {

@@ -118,7 +118,8 @@ impl<M: Mem> Table<M> {
         }
         let higher = self
             .layout
-            .all()
+            .subs
+            .iter()
             .filter(|sub| sub.priority > taker.priority);
         is_hoard(higher.map(|sub| self.lines_of(sub)).sum(), owner)
     }

@@ -1,11 +1,9 @@
 //! Fast paths for the common case: an enforced charge on a fixed window whose row is in the current
-//! epoch, or on a replayed token bucket that has a row. They take the same steps as `charge`,
+//! epoch, or on a token bucket that has a row. They take the same steps as `charge`,
 //! without the rare cases. Anything else falls back to the general path, with nothing charged.
 //!
-//! `decide` tries these paths first. A window's *epoch* is its current time bucket. A *replayed*
-//! bucket is replicated by the times of its hits. *Layout 2* is the table format since release 0.2,
-//! in which all rules share the rows. Windows that divide their limit among the members (`paced`
-//! and `strict`) always take the general path.
+//! `decide` tries these paths first. A window's *epoch* is its current time bucket. Windows that
+//! divide their limit among the members (`paced` and `strict`) always take the general path.
 //!
 //! A [`Sub`] describes the rows of one rule. A [`Spot`] is a row with its *head* as last read: the
 //! word that holds the row's generation, and a window's epoch and local count or a token bucket's
@@ -80,7 +78,7 @@ fn insert_sorted(ranks: &mut [u64], mut rank: u64) {
     }
 }
 
-/// The reading and the head of a replayed token bucket's row after a charge, if that fits.
+/// The reading and the head of a token bucket's row after a charge, if that fits.
 #[inline(always)]
 fn fit_bucket(plan: &GcraPlan, spot: Spot, charge: &Charge, now_ns: u64) -> Option<(Reading, u64)> {
     let now = plan.ticks(now_ns);
@@ -148,7 +146,7 @@ impl<M: Mem> Table<M> {
             return Some(Outcome::Denied);
         }
         if self.mem.planted(Fault::MarkBeforeReserve) {
-            self.mark_dirty(sub, slot);
+            self.mark_dirty(slot);
         }
         // The count cannot overflow: it is at most the limit, which the format can hold.
         // spec: adm-3
@@ -159,7 +157,7 @@ impl<M: Mem> Table<M> {
         if self.mem.cas(base + HEAD, head, head + hits).is_err() {
             return None;
         }
-        self.mark_reserved(sub, slot);
+        self.mark_reserved(slot);
         charge.verdict = Verdict::allowed(plan.reading_within(used, into_ns));
         Some(Outcome::Allowed)
     }
@@ -234,16 +232,13 @@ impl<M: Mem> Table<M> {
     /// hits) or only checks hits (a peek) is left to the general path.
     #[inline(always)]
     fn fit<'t>(&self, sub: &'t Sub, charge: &mut Charge, now_ns: u64) -> Option<Fit<'t>> {
-        // `probe_live` does not handle tables of release 0.1, in which each rule owns a pool.
-        let is_layout_2 = sub.pool.owner.is_none();
-        if !is_layout_2 || charge.hits == 0 || charge.peek > 0 {
+        if charge.hits == 0 || charge.peek > 0 {
             return None;
         }
         let spot = self.probe_live(sub, charge.key)?;
         let (reading, head) = match &sub.fast {
             Some(plan) => self.fit_window(sub, plan, spot, charge, now_ns)?,
-            None if sub.is_replayed() => fit_bucket(sub.gcra()?, spot, charge, now_ns)?,
-            None => return None,
+            None => fit_bucket(sub.gcra()?, spot, charge, now_ns)?,
         };
         charge.verdict = Verdict::allowed(reading);
         charge.fail_open = None;
@@ -261,7 +256,7 @@ impl<M: Mem> Table<M> {
                 self.mem.cas(base + HEAD, spot.head, head).ok()?;
             }
         }
-        self.mark_reserved(sub, spot.slot);
+        self.mark_reserved(spot.slot);
         Some(())
     }
 
@@ -303,12 +298,11 @@ impl<M: Mem> Table<M> {
         verdict.outcome
     }
 
-    /// Admits one hit on a replayed token bucket that has a row, under a burst of at most `limit`.
+    /// Admits one hit on a token bucket that has a row, under a burst of at most `limit`.
     ///
     /// It charges nothing and returns `None` if the hit does not fit, or if the decision needs more
-    /// than this row: the rule has had refunds, which are counted in a second row; the rule is also
-    /// counted in the way of release 0.1, for a rolling upgrade; or an operator may have banned or
-    /// exempted the key.
+    /// than this row: the rule has had refunds, which are counted in a second row; or an operator
+    /// may have banned or exempted the key.
     pub fn admit_hit(
         &self,
         rule: RuleIdx,
@@ -317,8 +311,8 @@ impl<M: Mem> Table<M> {
         now_ns: u64,
     ) -> Option<Reading> {
         let has_time = is_plausible(now_ns);
-        let sub = self.sub(rule).filter(|sub| sub.is_replayed())?;
-        if !has_time || self.needs_legacy_key(rule) || self.has_refunds(rule) {
+        let sub = self.sub(rule).filter(|sub| sub.gcra().is_some())?;
+        if !has_time || self.has_refunds(rule) {
             return None;
         }
         let denied_keys = self.denied_keys();
@@ -331,7 +325,7 @@ impl<M: Mem> Table<M> {
         Some(charge.verdict.reading)
     }
 
-    /// Charges a replayed token bucket, and adds the hits to the count that is replicated.
+    /// Charges a token bucket, and adds the hits to the count that is replicated.
     ///
     /// The row groups its local hits by *time slot*, a short interval. It has a count and the time
     /// of the first hit for each of the last two slots, chosen by the slot's parity. The local
@@ -343,7 +337,7 @@ impl<M: Mem> Table<M> {
         let Fit { sub, spot, head } = fit;
         let (slot, _) = plan.split(now_ns);
         if self.mem.planted(Fault::MarkBeforeReserve) {
-            self.mark_dirty(sub, spot.slot);
+            self.mark_dirty(spot.slot);
         }
         let base = sub.pool.rows + spot.slot * LINE;
         let parity = (slot & 1) as usize;
@@ -378,7 +372,7 @@ impl<M: Mem> Table<M> {
         sub.large && self.has_many_rows()
     }
 
-    /// The live row of `key` in layout 2.
+    /// The live row of `key`.
     ///
     /// A key hashes (`Mix`) to two *sets* of 16 rows, and each set has a line of *tags*, the
     /// fingerprints of its keys. A table that one process owns adds a third set in its *front*, a

@@ -75,10 +75,9 @@ impl Layout {
     /// Gives a front to the rules without a cardinality, unless a capped rule uses those sets. The
     /// capped rule would find its sets crowded while the table is nearly empty.
     pub(crate) fn with_front(mut self) -> Layout {
-        let capped = self.all().filter(|sub| sub.cap.is_some());
+        let capped = self.subs.iter().filter(|sub| sub.cap.is_some());
         let capped_end = capped.map(|sub| sub.set(sub.sets)).max().unwrap_or(0);
-        // Twins are hidden rules that count a token bucket's hits for members of release 0.1.
-        for sub in self.subs.iter_mut().chain(&mut self.twins) {
+        for sub in &mut self.subs {
             let front = Front::last_of(sub);
             if sub.cap.is_none() && front.other_sets > 0 && front.first_set >= capped_end {
                 sub.front = front;

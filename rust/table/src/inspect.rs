@@ -15,7 +15,8 @@ use std::ops::Range;
 
 use crate::Table;
 use crate::layout::{
-    AT_DRAIN, AT_STATS, HEAD, HEADER_WORDS, KEY_A, KEY_B, Pool, REFS_A_WORD, RING, Sub, TAG_LINE,
+    AT_DRAIN, AT_STATS, HEAD, HEADER_WORDS, KEY_A, KEY_B, LINE, Pool, REFS_A_WORD, RING, Sub,
+    TAG_LINE,
 };
 use crate::mem::Mem;
 use crate::word::{Spot, State, TAT_MASK, tagged_count, tagged_epoch, tagged_is_of};
@@ -64,10 +65,9 @@ pub struct RowView {
 impl<M: Mem> Table<M> {
     /// Calls `f` with every slot.
     pub fn inspect(&self, f: &mut dyn FnMut(RowView)) {
-        for pool in &self.layout.pools {
-            for slot in 0..pool.slots() {
-                f(self.row_view(pool, slot));
-            }
+        let pool = &self.layout.pool;
+        for slot in 0..pool.slots() {
+            f(self.row_view(pool, slot));
         }
     }
 
@@ -77,11 +77,9 @@ impl<M: Mem> Table<M> {
         let head = spot.head;
         let row = self.identify(pool, spot);
         // `identify` fails if the key words are not of the head's generation, as in an unused or
-        // half-claimed slot. Decoding the head still needs some rule's format. In the layout of
-        // release 0.1 each pool has an owner. Otherwise rule 0 serves, since all formats of a
-        // shared pool keep the state in the same bits, and the view's `rule` then means nothing.
-        let unowned = &self.layout.subs[usize::from(pool.owner.unwrap_or(0))];
-        let sub = row.map_or(unowned, |row| row.sub);
+        // half-claimed slot. Decoding the head still needs some rule's format. Rule 0 serves, since
+        // all formats keep the state in the same bits, and the view's `rule` then means nothing.
+        let sub = row.map_or(&self.layout.subs[0], |row| row.sub);
         // Whether both key words are written. Only then is the shape of the row known.
         let whole = row.is_some();
         let generation = sub.format.generation(head);
@@ -109,7 +107,7 @@ impl<M: Mem> Table<M> {
             tat: head & TAT_MASK,
             ring,
             remote,
-            dirty: self.is_dirty(sub, slot),
+            dirty: self.is_dirty(slot),
         }
     }
 
@@ -148,11 +146,10 @@ impl<M: Mem> Table<M> {
                 return format!("dirty.l{level}[{}]", i - at);
             }
         }
-        if let Some(sub) = layout.subs.iter().find(|sub| sub.held_at() == Some(i)) {
+        if let Some(sub) = layout.subs.iter().find(|sub| sub.held_at() == i) {
             return format!("rule{}.held", sub.rule);
         }
-        let found = layout.pools.iter().find_map(|pool| within(pool, i));
-        found.unwrap_or_else(|| format!("padding[{i}]"))
+        within(&layout.pool, i).unwrap_or_else(|| format!("padding[{i}]"))
     }
 
     /// Sets a free row's generation, for tests of what happens when generations wrap around. The
@@ -195,9 +192,9 @@ fn within(pool: &Pool, i: usize) -> Option<String> {
     if let Some(k) = offset_in(i, pool.recent, pool.sets) {
         return Some(format!("set{k}.recent"));
     }
-    let k = offset_in(i, pool.rows, pool.slots() * pool.slot_words)?;
-    let row = k / pool.slot_words;
-    let name = match k % pool.slot_words {
+    let k = offset_in(i, pool.rows, pool.slots() * LINE)?;
+    let row = k / LINE;
+    let name = match k % LINE {
         KEY_A => "key_a".into(),
         KEY_B => "key_b".into(),
         HEAD => "head".into(),

@@ -18,8 +18,7 @@
 //!
 //! The layout is computed from the rules and the size alone, so every process that maps the memory
 //! derives the same one. The header holds only a digest, by which a process checks that. The `AT_`
-//! constants are word positions in the header. Layout 2 is that of shared tables, layout 3 adds the
-//! front, and layout 1 is that of release 0.1 (see `legacy`). spec: adm-37
+//! constants are word positions in the header. spec: adm-37
 //!
 //! A key's *row* has two key words, a *head* with its current count, a *ring* of earlier local
 //! counts, and the *remote totals* of the other members, one word per *epoch* (time bucket). Each
@@ -35,18 +34,16 @@ use crate::limits::{
 };
 use crate::mem::Mem;
 use crate::types::{SubSpec, TableError};
-use crate::word::{HeadFormat, KEY_MASK, NARROW, index};
+use crate::word::{COMMON_GEN_MASK, HeadFormat, KEY_MASK, NARROW, index};
 use gabion_admit::period::Priority;
 use gabion_admit::{GcraPlan, Plan, WindowPlan};
 use gabion_rule::{CounterIdentity, Key, RuleIdx};
 
 pub(crate) const MAGIC: u64 = u64::from_le_bytes(*b"gabiontb");
 /// Raise it when the meaning of any word changes.
-pub(crate) const VERSION: u64 = 2;
-/// The layout of release 0.1, which can still be opened.
-pub(crate) const VERSION_1: u64 = 1;
+pub(crate) const VERSION: u64 = 4;
 /// [`VERSION`] with a front. Only private tables have it, so no other release ever opens it.
-pub(crate) const VERSION_WITH_FRONT: u64 = 3;
+pub(crate) const VERSION_WITH_FRONT: u64 = 5;
 
 pub(crate) const HEADER_WORDS: usize = 64;
 pub(crate) const AT_MAGIC: usize = 0;
@@ -64,8 +61,6 @@ pub(crate) const AT_SWEEP: usize = 9;
 pub(crate) const AT_COMPLETE_SINCE: usize = 10;
 /// The number of live members and this member's rank, as a [`gabion_admit::Crowd`]. spec: pace-3
 pub(crate) const AT_MEMBERSHIP: usize = 11;
-/// Not 0 while members of release 0.1 are in the cluster. spec: bkt-9
-pub(crate) const AT_LEGACY: usize = 12;
 /// The incarnation (the identity under which this member replicates) that replaced the configured
 /// one; 0 for none. spec: rep-25
 pub(crate) const AT_INCARNATION: usize = 13;
@@ -106,46 +101,34 @@ pub struct Geometry {
     pub sets: u64,
 }
 
-/// Set-associative slots for rows. A table has one pool; in layout 1 each rule has its own.
+/// The set-associative slots for the rows of all rules.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Pool {
-    /// The only rule that uses it, in layout 1.
-    pub(crate) owner: Option<RuleIdx>,
     pub(crate) sets: usize,
     pub(crate) ways: usize,
     /// How many words of a set's tag line are in use. Each has the tags of two ways.
     pub(crate) tag_words: usize,
     /// Its rows differ in length.
     pub(crate) mixed: bool,
-    /// Distance in slots between neighbouring sets, and between neighbouring ways.
-    pub(crate) set_stride: usize,
-    pub(crate) way_stride: usize,
-    /// Words in a slot: one line, or in layout 1 a whole row.
-    pub(crate) slot_words: usize,
     /// The first word of each area.
     pub(crate) tags: usize,
     pub(crate) refs: usize,
     pub(crate) recent: usize,
     pub(crate) rows: usize,
-    /// Index of its first slot in the dirty bitmap.
-    pub(crate) first_bit: usize,
 }
 
 impl Pool {
     /// Allocates the areas of a pool at `end`. Its slots are stored way by way.
-    pub(crate) fn new(sets: usize, ways: usize, slot_words: usize, end: &mut usize) -> Pool {
+    pub(crate) fn new(sets: usize, ways: usize, end: &mut usize) -> Pool {
         let slots = sets.saturating_mul(ways);
         Pool {
             sets,
             ways,
             tag_words: ways.div_ceil(2),
-            set_stride: 1,
-            way_stride: sets,
-            slot_words,
             tags: take(end, sets.saturating_mul(TAG_LINE)),
             refs: take(end, slots.div_ceil(REFS_A_WORD)),
             recent: take(end, sets),
-            rows: take(end, slots.saturating_mul(slot_words)),
+            rows: take(end, slots.saturating_mul(LINE)),
             ..Pool::default()
         }
     }
@@ -156,21 +139,18 @@ impl Pool {
 
     #[inline(always)]
     pub(crate) fn slot(&self, set: usize, way: usize) -> usize {
-        set * self.set_stride + way * self.way_stride
+        set + way * self.sets
     }
 
     /// The inverse of [`Pool::slot`].
     pub(crate) fn set_and_way(&self, slot: usize) -> (usize, usize) {
-        (
-            slot / self.set_stride % self.sets,
-            slot / self.way_stride % self.ways,
-        )
+        (slot % self.sets, slot / self.sets)
     }
 
     /// First word of `slot`.
     #[inline(always)]
     pub(crate) fn row(&self, slot: usize) -> usize {
-        self.rows + slot * self.slot_words
+        self.rows + slot * LINE
     }
 }
 
@@ -181,17 +161,12 @@ pub(crate) struct Sub {
     /// Matches the rule with its counterpart in the *predecessor*, the table that this one replaces
     /// at a reload.
     pub(crate) identity: CounterIdentity,
-    /// For a *replayed* token bucket, which replicates the times of its hits, its *twin*: the
-    /// hidden rule that counts the same hits as release 0.1 does. For a twin, the bucket that it
-    /// belongs to. spec: bkt-9
-    pub(crate) twin: Option<RuleIdx>,
     pub(crate) pool: Pool,
     /// The rule's algorithm and limit.
     pub(crate) plan: Plan,
     /// The positions of the fields in its rows' heads.
     pub(crate) format: HeadFormat,
-    /// The plan, if `fast.rs` can decide it as a fixed window: not with shares, calendar months or
-    /// layout 1.
+    /// The plan, if `fast.rs` can decide it as a fixed window: not with shares or calendar months.
     pub(crate) fast: Option<WindowPlan>,
     /// Whether each member may admit only a *share* of the limit, as under `paced` and `strict`.
     pub(crate) shares: bool,
@@ -216,8 +191,6 @@ pub(crate) struct Sub {
     pub(crate) cap: Option<u64>,
     /// The two bytes of the rule index, placed as the key words hold them.
     pub(crate) key_marks: [u64; 2],
-    /// The bits of the generation that the key words hold.
-    pub(crate) key_gen_mask: u64,
     /// How far a head may be ahead of now before it is taken for a leftover of a clock step, and
     /// ignored. The unit is epochs for a window, and ticks (the unit of its clock) for a token
     /// bucket.
@@ -240,11 +213,7 @@ pub(crate) struct Sub {
 pub(crate) struct Layout {
     /// The rules, by index.
     pub(crate) subs: Box<[Sub]>,
-    /// The twins of replayed token buckets, numbered on from `subs`.
-    pub(crate) twins: Box<[Sub]>,
-    pub(crate) pools: Box<[Pool]>,
-    /// Slots of all pools.
-    pub(crate) slots: usize,
+    pub(crate) pool: Pool,
     /// The rows that all rules together can hold.
     pub(crate) rows: u64,
     /// The first word and the length of each level of the dirty bitmap.
@@ -252,7 +221,7 @@ pub(crate) struct Layout {
     pub(crate) dirty0_words: usize,
     pub(crate) dirty1: usize,
     pub(crate) dirty1_words: usize,
-    /// The number of the layout: 1, 2 or 3.
+    /// [`VERSION`] or [`VERSION_WITH_FRONT`].
     pub(crate) version: u64,
     /// A hash of the layout, which the header stores.
     pub(crate) digest: u64,
@@ -300,7 +269,7 @@ impl Sub {
     /// 5, they are 0x0205 and 0x0105, each followed by 48 bits of the key.
     #[inline(always)]
     pub(crate) fn key_words(&self, generation: u64, key: Key) -> [u64; 2] {
-        let generation = (generation & self.key_gen_mask) << 48;
+        let generation = (generation & COMMON_GEN_MASK) << 48;
         let [a, b] = self.key_marks;
         [
             a | generation | key.a & KEY_MASK,
@@ -308,16 +277,10 @@ impl Sub {
         ]
     }
 
-    /// The word that counts the rule's live rows; layout 1 has none.
-    pub(crate) fn held_at(&self) -> Option<usize> {
-        self.held_at_of(self.rule)
-    }
-
-    /// The same for another rule of its table, such as its twin.
+    /// The word that counts the rule's live rows.
     #[inline(always)]
-    pub(crate) fn held_at_of(&self, rule: RuleIdx) -> Option<usize> {
-        let is_layout_2 = self.pool.owner.is_none();
-        is_layout_2.then_some(HEADER_WORDS + usize::from(rule))
+    pub(crate) fn held_at(&self) -> usize {
+        HEADER_WORDS + usize::from(self.rule)
     }
 }
 
@@ -334,7 +297,7 @@ impl Layout {
         let lines = subs.iter().map(|sub| sub.lines);
         let sets = match geometry {
             Some(g) => index(g.sets.clamp(1, SETS_MAX)) * lines.clone().sum::<usize>(),
-            None => sets_in(words, &subs, rules.len())?,
+            None => sets_in(words, &subs)?,
         };
         let shortest = lines.min().unwrap_or(1);
         let mut end = HEADER_WORDS;
@@ -342,7 +305,7 @@ impl Layout {
         take(&mut end, subs.len());
         let pool = Pool {
             mixed: subs.iter().any(|sub| sub.lines != shortest),
-            ..Pool::new(sets, ways, LINE, &mut end)
+            ..Pool::new(sets, ways, &mut end)
         };
         let mut next_set = 0usize;
         for sub in &mut subs {
@@ -361,8 +324,28 @@ impl Layout {
                 }
                 next_set = sub.set(sub.sets);
             }
+            sub.front = Front::all_of(sub);
         }
-        Layout::finish(VERSION, subs, vec![pool], rules, end, words)
+        let dirty0_words = pool.slots().div_ceil(64);
+        let dirty1_words = dirty0_words.div_ceil(64);
+        let dirty0 = take(&mut end, dirty0_words);
+        let dirty1 = take(&mut end, dirty1_words);
+        if end > words {
+            return Err(too_small(words, end, rules.len()));
+        }
+        let capacities: u64 = subs.iter().map(Sub::capacity).sum();
+        Ok(Layout {
+            rows: capacities.min((pool.slots() / shortest) as u64),
+            version: VERSION,
+            digest: digest(&subs, rules, words),
+            subs: subs.into(),
+            pool,
+            dirty0,
+            dirty0_words,
+            dirty1,
+            dirty1_words,
+            words: end,
+        })
     }
 
     /// The layout of the table in `mem`, which must have been made for `rules`.
@@ -379,7 +362,6 @@ impl Layout {
         let layout = match mem.load(AT_VERSION) {
             VERSION => Layout::plan(mem.len(), rules, geometry)?,
             VERSION_WITH_FRONT => Layout::plan(mem.len(), rules, geometry)?.with_front(),
-            VERSION_1 => Layout::plan_v1(mem.len(), rules)?,
             found => {
                 return Err(TableError::OtherVersion {
                     found,
@@ -392,80 +374,13 @@ impl Layout {
         }
         Ok(layout)
     }
-
-    /// Adds the dirty bitmap at `end`, and checks that everything fits into `words`.
-    pub(crate) fn finish(
-        version: u64,
-        mut subs: Vec<Sub>,
-        pools: Vec<Pool>,
-        rules: &[SubSpec],
-        mut end: usize,
-        words: usize,
-    ) -> Result<Layout, TableError> {
-        let slots: usize = pools.iter().map(Pool::slots).sum();
-        let dirty0_words = slots.div_ceil(64);
-        let dirty1_words = dirty0_words.div_ceil(64);
-        let dirty0 = take(&mut end, dirty0_words);
-        let dirty1 = take(&mut end, dirty1_words);
-        if end > words {
-            return Err(too_small(words, end, rules.len()));
-        }
-        for sub in &mut subs {
-            sub.front = Front::all_of(sub);
-        }
-        let shortest = subs.iter().map(|sub| sub.lines).min().unwrap_or(1);
-        // Twins, which follow the rules in `subs`, are not counted.
-        let capacities: u64 = subs[..rules.len()].iter().map(Sub::capacity).sum();
-        Ok(Layout {
-            rows: capacities.min((slots / shortest) as u64),
-            version,
-            digest: digest(version, &subs, rules, words),
-            twins: subs.split_off(rules.len()).into(),
-            subs: subs.into(),
-            pools: pools.into(),
-            slots,
-            dirty0,
-            dirty0_words,
-            dirty1,
-            dirty1_words,
-            words: end,
-        })
-    }
-
-    /// A rule or a twin.
-    #[inline]
-    pub(crate) fn any(&self, rule: RuleIdx) -> Option<&Sub> {
-        let at = usize::from(rule);
-        self.subs
-            .get(at)
-            .or_else(|| self.twins.get(at - self.subs.len()))
-    }
-
-    /// The rules, then the twins.
-    pub(crate) fn all(&self) -> impl Iterator<Item = &Sub> {
-        self.subs.iter().chain(&self.twins)
-    }
-
-    /// The pool and the slot in it of a bit of the dirty bitmap.
-    pub(crate) fn locate(&self, bit: usize) -> (&Pool, usize) {
-        let pool = &self.pools[self.pools.partition_point(|p| p.first_bit <= bit) - 1];
-        (pool, bit - pool.first_bit)
-    }
-
-    /// A format that reads the state of any head in `pool`. In a shared pool, the narrow and the
-    /// wide format keep the state in the same bits.
-    pub(crate) fn format_in(&self, pool: &Pool) -> HeadFormat {
-        pool.owner
-            .map_or(NARROW, |rule| self.subs[usize::from(rule)].format)
-    }
 }
 
-/// Describes each rule, followed by the twins.
+/// Describes each rule.
 ///
-/// A replayed token bucket is identified by its *lineage*, a hash that does not depend on its rate
-/// or burst, so its rows survive a change of either. It also counts in short time slots instead of
-/// epochs. Its twin is made from the unchanged specification.
-pub(crate) fn subs_of(rules: &[SubSpec]) -> Result<Vec<Sub>, TableError> {
+/// A token bucket is identified by its *lineage*, a hash that does not depend on its rate or burst,
+/// so its rows survive a change of either. It also counts in short time slots instead of epochs.
+fn subs_of(rules: &[SubSpec]) -> Result<Vec<Sub>, TableError> {
     if rules.is_empty() {
         return Err(TableError::NoRules);
     }
@@ -477,15 +392,11 @@ pub(crate) fn subs_of(rules: &[SubSpec]) -> Result<Vec<Sub>, TableError> {
     }
     let numbered = (0..=RuleIdx::MAX).zip(rules);
     let mut subs: Vec<Sub> = numbered.map(|(rule, spec)| Sub::new(rule, spec)).collect();
-    for (rule, spec) in (0..=RuleIdx::MAX).zip(rules) {
-        let Some(lineage) = spec.plan.lineage() else {
-            continue;
-        };
-        let twin = Sub::push_twin(&mut subs, rule, spec);
-        let sub = &mut subs[usize::from(rule)];
-        sub.identity = CounterIdentity(u128::from(lineage).to_le_bytes());
-        sub.plan = spec.plan.map_bucket(GcraPlan::in_slots);
-        sub.twin = twin;
+    for sub in &mut subs {
+        if let Some(lineage) = sub.plan.lineage() {
+            sub.identity = CounterIdentity(u128::from(lineage).to_le_bytes());
+            sub.plan = sub.plan.map_bucket(GcraPlan::in_slots);
+        }
     }
     Ok(subs)
 }
@@ -505,16 +416,17 @@ pub(crate) fn rows_for(keys: u32) -> u64 {
 
 /// The memory that one set costs, with its tags and dirty bits. The unit is a 64th of a word, that
 /// is one bit.
-pub(crate) fn set_cost_64ths(slot_words: usize) -> u64 {
+fn set_cost_64ths(slot_words: usize) -> u64 {
     // The slots, a line of tags, a word each of `refs` and `recent`, and the dirty bits: 16 of
     // level 0 and, rounded up, one of level 1.
     ((WAYS * slot_words.next_multiple_of(LINE) + TAG_LINE + 2) * 64 + WAYS + 1) as u64
 }
 
 /// The sets that fit into `words`: at least a line for each rule, and a set of the longest rows.
-fn sets_in(words: usize, subs: &[Sub], rules: usize) -> Result<usize, TableError> {
+fn sets_in(words: usize, subs: &[Sub]) -> Result<usize, TableError> {
+    let rules = subs.len();
     // Five areas are rounded up to a line.
-    let fixed = HEADER_WORDS + subs.len() + 5 * LINE;
+    let fixed = HEADER_WORDS + rules + 5 * LINE;
     let least = subs
         .iter()
         .map(|sub| sub.lines)
@@ -561,9 +473,9 @@ fn too_small(have: usize, need: usize, rules: usize) -> TableError {
 /// A hash of the layout and of the meaning of its rows. Two processes may share memory only if
 /// theirs agree. It omits window limits, which a reload may change as long as the head format stays
 /// the same, but includes a token bucket's rate, which sets the unit of the time in its heads.
-fn digest(version: u64, subs: &[Sub], rules: &[SubSpec], words: usize) -> u64 {
+fn digest(subs: &[Sub], rules: &[SubSpec], words: usize) -> u64 {
     let mut hash = Fnv(0xcbf2_9ce4_8422_2325);
-    hash.eat(version);
+    hash.eat(VERSION);
     hash.eat(words as u64);
     for (sub, rule) in subs.iter().zip(rules) {
         for byte in rule.identity.0 {
@@ -571,12 +483,9 @@ fn digest(version: u64, subs: &[Sub], rules: &[SubSpec], words: usize) -> u64 {
         }
         hash.eat(sub.sets);
         hash.eat(sub.pool.ways as u64);
-        hash.eat((sub.lines * sub.pool.slot_words) as u64);
+        hash.eat((sub.lines * LINE) as u64);
         hash.eat(u64::from(sub.format != NARROW));
-        // Layout 1 has no first set, and its digest must stay that of release 0.1.
-        if version != VERSION_1 {
-            hash.eat(sub.first_set as u64);
-        }
+        hash.eat(sub.first_set as u64);
         hash.eat(sub.plan.epoch_ns());
         hash.eat(u64::from(sub.plan.live_epochs()));
         sub.digest_units(|word| hash.eat(word));

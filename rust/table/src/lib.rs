@@ -38,7 +38,6 @@ mod front;
 pub mod in_flight;
 mod inspect;
 mod layout;
-mod legacy;
 pub mod limits;
 mod losses;
 mod mem;
@@ -250,7 +249,7 @@ impl<M: Mem> Table<M> {
     /// The slots that one pass of [`Table::scrub`] visits. A *slot* is 64 bytes of the table, and a
     /// long row takes several.
     pub fn slots(&self) -> u64 {
-        self.layout.slots as u64
+        self.layout.pool.slots() as u64
     }
 
     #[inline(always)]

@@ -79,9 +79,6 @@ pub const HEAD_AHEAD_NS: u64 = 2_000_000_000;
 /// ahead.
 pub const REMOTE_AHEAD_EPOCHS_MAX: i64 = 2;
 
-/// The same for token buckets, whose epochs last at least a second.
-pub const REMOTE_AHEAD_EPOCHS_GCRA_MAX: i64 = 1;
-
 /// Remote totals are accepted for this many epochs after they stop counting.
 pub const REMOTE_GRACE_EPOCHS: i64 = 1;
 

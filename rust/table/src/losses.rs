@@ -89,10 +89,8 @@ impl<M: Mem> Table<M> {
     /// Updates the record of this rule and kind, or takes the first free one. Records are never
     /// freed, so they have no gaps, and two workers cannot create the same record twice.
     pub(crate) fn note_loss_in(&self, sub: &Sub, loss: Loss, epoch: u64, now_ns: u64) {
-        let is_twin = usize::from(sub.rule) >= self.layout.subs.len();
-        // Nobody exports these counts: a twin is the hidden copy of a token bucket for release 0.1,
-        // and very short windows are gone too soon.
-        if is_twin || period::length_ns(&sub.plan) < period::SHORTEST_NS {
+        // Very short windows are gone too soon to be exported.
+        if period::length_ns(&sub.plan) < period::SHORTEST_NS {
             return;
         }
         let name = name_of(sub.rule, loss);

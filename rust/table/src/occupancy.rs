@@ -4,10 +4,6 @@
 //! A large table is too slow to scan, so each function looks at evenly spread sets (groups of 16
 //! slots) and extrapolates. Keys are hashed over the sets, which makes that a fair sample. Expired
 //! rows stay in the table until they are reused, so a rule's row count alone would be too high.
-//!
-//! A `Sub` describes the rows of one rule. All rules normally share one pool of sets, and the table
-//! keeps a count of each rule's rows, `held`. In a table of release 0.1, each rule has a pool of
-//! its own and no such count, so `held_at` is `None`.
 
 use gabion_rule::{Key, RuleIdx};
 
@@ -31,13 +27,12 @@ impl<M: Mem> Table<M> {
 
     /// Estimates a rule's unexpired keys from its row count and the share of expired rows among at
     /// most `rows_max` slots. Unlike [`Occupancy::estimate`], it falls back to the row count when
-    /// the sample has none of the rule's rows, as with few keys in a large table. A rule with a
-    /// pool of its own has no row count, and gets [`Occupancy::estimate`].
+    /// the sample has none of the rule's rows, as with few keys in a large table.
     pub fn live_keys(&self, rule: RuleIdx, now_ns: u64, rows_max: u64) -> u64 {
         let Some(sub) = self.sub(rule) else { return 0 };
         let (found, rows) = self.sample(sub, now_ns, rows_max);
         // A sample of everything is exact already.
-        if found.looked_at == sub.capacity() || sub.held_at().is_none() {
+        if found.looked_at == sub.capacity() {
             return found.estimate(sub.capacity());
         }
         // With 1,000 rows, of which the sample saw 50 and found 40 unexpired, this is 800.
@@ -69,7 +64,7 @@ impl<M: Mem> Table<M> {
     /// Visits a rule's rows in evenly spread sets, and returns the capacity of those sets.
     fn each_row(&self, sub: &Sub, rows_max: u64, visit: impl FnMut(Row<'_>)) -> u64 {
         // The rule has no rows, so the result is exact without a scan.
-        if sub.held_at().is_some() && self.held(sub) == 0 {
+        if self.held(sub) == 0 {
             return sub.capacity();
         }
         // The number of sets that hold `rows_max` rows of the rule.

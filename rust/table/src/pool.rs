@@ -10,8 +10,7 @@
 //! the generation of the head. spec: adm-34
 //!
 //! A `Sub` describes the rows of one rule, and a `Spot` is a slot with its head as last read. Slots
-//! are grouped into *sets* of 16 *ways*. In *layout 1*, that of release 0.1, each rule is the
-//! `owner` of a pool, and the key words name no rule.
+//! are grouped into *sets* of 16 *ways*.
 //!
 //! To limit fragmentation, the shortest rows fill a set from its first way, and longer rows from
 //! its last way.
@@ -20,7 +19,7 @@ use crate::Table;
 use crate::layout::{HEAD, KEY_A, KEY_B, Pool, Sub, TAG_LINE};
 use crate::mem::{Fault, Mem};
 use crate::stats::Stat;
-use crate::word::{COMMON_GEN_MASK, Spot, State, TAT_MASK, index, tag_half};
+use crate::word::{COMMON_GEN_MASK, NARROW, Spot, State, TAT_MASK, index, tag_half};
 use gabion_rule::Key;
 
 /// A row with its rule and key, as `identify` found them.
@@ -55,7 +54,7 @@ impl<M: Mem> Table<M> {
         let [a, b] = [KEY_A, KEY_B].map(|i| self.mem.load(pool.row(spot.slot) + i));
         // The top byte of each key word is one byte of the rule index.
         let marked = u16::from_le_bytes([a, b].map(|word| word.to_be_bytes()[0]));
-        let sub = self.layout.any(pool.owner.unwrap_or(marked))?;
+        let sub = self.sub(marked)?;
         let key = Key::new(a, b);
         // The key words are whole if encoding this rule, key and generation gives them again.
         let whole = sub.key_words(sub.format.generation(spot.head), key) == [a, b];
@@ -66,7 +65,7 @@ impl<M: Mem> Table<M> {
     /// The live row that starts at `slot`.
     pub(crate) fn live_row(&self, pool: &Pool, slot: usize) -> Option<Row<'_>> {
         let spot = self.spot(pool, slot);
-        if !self.layout.format_in(pool).is_live(spot.head) {
+        if !NARROW.is_live(spot.head) {
             return None;
         }
         self.identify(pool, spot)
@@ -92,7 +91,8 @@ impl<M: Mem> Table<M> {
 
     /// What a line belongs to. A tail line is followed back to the first line of its row.
     pub(crate) fn occupant(&self, pool: &Pool, line: Spot) -> Occupant<'_> {
-        let fmt = self.layout.format_in(pool);
+        // Every format has the state in the same bits.
+        let fmt = NARROW;
         let mut first = line;
         if fmt.state(line.head) == State::Tail {
             // A tail's head has its distance from the first line in the bits of `TAT_MASK`. A first
@@ -131,15 +131,13 @@ impl<M: Mem> Table<M> {
     /// Records that a rule gained or lost a row. A worker killed just before leaves it off by one.
     pub(crate) fn count_rows(&self, sub: &Sub, change: i64) {
         self.note(Stat::Live, change as u64);
-        if let Some(at) = sub.held_at() {
-            self.mem.fetch_add(at, change as u64);
-        }
+        self.mem.fetch_add(sub.held_at(), change as u64);
     }
 
-    /// Rows of a rule, including expired ones that are not freed yet; 0 in layout 1.
+    /// Rows of a rule, including expired ones that are not freed yet.
     #[inline(always)]
     pub(crate) fn held(&self, sub: &Sub) -> u64 {
-        let count = sub.held_at().map_or(0, |at| self.mem.load(at));
+        let count = self.mem.load(sub.held_at());
         // The count can wrap below 0 if a row is freed before its claim was counted.
         u64::try_from(count as i64).unwrap_or(0)
     }

@@ -226,9 +226,9 @@ impl<M: Mem> Table<M> {
 
     /// Starts to load the rows of up to 64 keys, or those that they would claim. Each step is taken
     /// for all keys before the next, so that the cache misses overlap. It does nothing for a table
-    /// that fits the CPU's caches, or for one of release 0.1, whose pools each have an `owner`.
+    /// that fits the CPU's caches.
     pub fn prefetch_rows(&self, rule: RuleIdx, keys: &[Key]) {
-        let Some(sub) = self.sub(rule).filter(|s| s.large && s.pool.owner.is_none()) else {
+        let Some(sub) = self.sub(rule).filter(|sub| sub.large) else {
             return;
         };
         let pool = &sub.pool;

@@ -15,7 +15,7 @@
 //! of a window.
 //!
 //! A `Sub` describes the rows of one rule. A row's *head* word holds a window's local count, or the
-//! time at which a token bucket is full again (TAT). A *replayed* bucket also records its local
+//! time at which a token bucket is full again (TAT). A token bucket also records its local
 //! hits by *slot*, a short interval of time, for the driver to collect. A charge with
 //! `Act::Saturate` is recorded whatever the limit, and one with `Act::Enforce` only if it fits.
 //!
@@ -38,13 +38,19 @@ use crate::{Charge, Table};
 pub type Announced<'a> = &'a dyn Fn(Key, u64) -> u32;
 
 /// A rule's bit in [`AT_REFUNDS`], chosen by a hash that identifies its counters across reloads.
-/// For a replayed bucket that is its *lineage*, which also survives a change of rate or burst. If
+/// For a token bucket that is its *lineage*, which also survives a change of rate or burst. If
 /// two rules share a bit, the only effect is that both take the slower path.
 fn bit(sub: &Sub) -> u64 {
     1 << (sub.plan.lineage().unwrap_or(sub.identity.short()) % 64)
 }
 
 impl<M: Mem> Table<M> {
+    /// Whether any rule has had refunds. If none has, a decision can skip [`Table::has_refunds`].
+    #[inline(always)]
+    pub fn has_any_refunds(&self) -> bool {
+        self.mem.load(AT_REFUNDS) != 0
+    }
+
     /// Whether decisions on a rule must allow for [`Table::refunded`]. Takes one load.
     #[inline(always)]
     pub fn has_refunds(&self, rule: RuleIdx) -> bool {
@@ -300,7 +306,7 @@ impl<M: Mem> Table<M> {
         let hits = u32::try_from(ticks.div_ceil(1 << plan.tick_shift())).ok()?;
         // Recorded first, so that a driver that sees the lower debt does not raise it again.
         let mut slots = [None; 2];
-        if ticks > 0 && sub.is_replayed() {
+        if ticks > 0 {
             slots = [
                 self.record_local(sub, plan, Key::REFUND_MARK, 1, now_ns),
                 self.record_local(sub, plan, key.refunds(), hits, now_ns),
@@ -309,12 +315,12 @@ impl<M: Mem> Table<M> {
         self.lower(sub, plan, key, now_ns, &|debt| debt.saturating_sub(ticks));
         // Flag the two rows for the driver, now that the debt has been lowered.
         for slot in slots.into_iter().flatten() {
-            self.mark_reserved(sub, slot);
+            self.mark_reserved(slot);
         }
         Some(hits)
     }
 
-    /// Adds hits for replication to a replayed bucket's row, without debt. Returns the row's
+    /// Adds hits for replication to a token bucket's row, without debt. Returns the row's
     /// position in the table, which the caller must flag for the driver.
     pub(crate) fn record_local(
         &self,

@@ -1,20 +1,16 @@
 //! Stores the totals that other members counted in a key's row. A window's decisions add them to
-//! the local count, and a token bucket adds each increase to its debt.
+//! the local count.
 //!
 //! The *driver* (the gossip thread) calls this as counts arrive, while workers charge the same
 //! rows. An *epoch* is one time bucket. A row's *generation* rises each time that it is reused for
 //! another key.
 //!
-//! A token bucket's *debt* is the tokens that are spent and not yet refilled. A *replayed* bucket
-//! replicates the times of its hits, and gets its debt from [`Table::merge_level`] instead. Totals
-//! for it come from members of release 0.1, and go to its *twin*, a hidden rule that counts as that
-//! release does (see `legacy`).
+//! A token bucket takes no totals, and gets its debt from [`Table::merge_level`] instead.
 //!
 //! A row has one word per accepted epoch, which carries the row's generation and that epoch. Totals
 //! are absolute, and a total only raises its word, so updates may be repeated or reordered. A total
 //! creates a missing row only if the caller asks for that. Totals outside the accepted epochs are
-//! refused: from now - (closed buckets + 1) to now + 2 for a window, and from now - 1 to now + 1
-//! for a token bucket.
+//! refused. Those run from now - (closed buckets + 1) to now + 2.
 // defines: adm-27
 
 use crate::Table;
@@ -28,19 +24,10 @@ use crate::types::Publish;
 use crate::word::{Spot, epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of};
 use gabion_rule::{Key, RuleIdx};
 
-/// When the hits behind an increase of a token bucket's total were admitted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Age {
-    /// Just now, provided that the row holds an earlier total of the epoch or predates the epoch.
-    Recent,
-    /// At any time of their epoch.
-    Unknown,
-}
-
 impl<M: Mem> Table<M> {
     /// Stores `total`, the cumulative hits in `epoch` that are not in the row's local count: those
     /// of other members and of this member's earlier runs, and local ones from an evicted row. It
-    /// only raises the stored value, and claims no row. A token bucket is charged the increase.
+    /// only raises the stored value, and claims no row.
     pub fn publish_remote(
         &self,
         rule: RuleIdx,
@@ -49,24 +36,11 @@ impl<M: Mem> Table<M> {
         total: u64,
         now_ns: u64,
     ) -> Publish {
-        self.find_and_raise(rule, key, epoch, total, now_ns, Age::Recent)
-    }
-
-    /// Raises the total in the key's row, if it has one.
-    pub(crate) fn find_and_raise(
-        &self,
-        rule: RuleIdx,
-        key: Key,
-        epoch: u64,
-        total: u64,
-        now_ns: u64,
-        age: Age,
-    ) -> Publish {
         let Some(sub) = self.accepting(rule, epoch, now_ns) else {
             return Publish::Stale;
         };
         match self.find_live(sub, &Lookup::of(sub, key), key, now_ns) {
-            Some(spot) => self.raise(sub, spot, epoch, total, now_ns, age),
+            Some(spot) => self.raise(sub, spot, epoch, total),
             None => Publish::Absent,
         }
     }
@@ -114,7 +88,7 @@ impl<M: Mem> Table<M> {
         };
         let lookup = Lookup::of(sub, key);
         match self.claim(sub, sub.format, &lookup, key, now_ns, who) {
-            Ok(spot) => self.raise(sub, spot, epoch, total, now_ns, Age::Recent),
+            Ok(spot) => self.raise(sub, spot, epoch, total),
             Err(_) => {
                 // Usage exports must know that this table lacks counts of the epoch.
                 self.note_loss_in(sub, Loss::Here, epoch, now_ns);
@@ -126,13 +100,8 @@ impl<M: Mem> Table<M> {
     /// The sub-table that takes the rule's totals, if `epoch` is within the accepted range.
     fn accepting(&self, rule: RuleIdx, epoch: u64, now_ns: u64) -> Option<&Sub> {
         let sub = self.sub(rule)?;
-        let sub = if sub.is_replayed() {
-            self.twin(sub)?
-        } else {
-            sub
-        };
         let ahead = epoch.wrapping_sub(sub.plan.epoch_of(now_ns)) as i64;
-        sub.remote_epochs().contains(&ahead).then_some(sub)
+        sub.accepts_remote(ahead).then_some(sub)
     }
 
     /// Raises the row's remote total for `epoch`, unless the row was reused since it was found.
@@ -140,23 +109,13 @@ impl<M: Mem> Table<M> {
     /// Epochs that are `sub.remote` apart share a word. The word is overwritten if it is of another
     /// generation, of an earlier epoch, or further ahead than the next epoch that shares it, as
     /// after a backward clock step. `planted` is true only when the model checker injects a bug.
-    fn raise(
-        &self,
-        sub: &Sub,
-        spot: Spot,
-        epoch: u64,
-        total: u64,
-        now_ns: u64,
-        age: Age,
-    ) -> Publish {
+    fn raise(&self, sub: &Sub, spot: Spot, epoch: u64, total: u64) -> Publish {
         let total = u32::try_from(total).unwrap_or(u32::MAX);
         let fmt = sub.format;
         let base = sub.row(spot.slot);
         let generation = fmt.generation(spot.head);
         let at = base + sub.offset(sub.remote_at + remote_index(sub, epoch));
-        let predates = self.predates(sub, generation, base, epoch);
-        // The epoch's previous total, if the row had one.
-        let before = loop {
+        loop {
             let old = self.mem.load(at);
             let ours = tagged_is_of(old, generation);
             let ahead = epoch_ahead(&self.mem, tagged_epoch(old), epoch);
@@ -183,23 +142,10 @@ impl<M: Mem> Table<M> {
                 tagged(generation, epoch, total)
             };
             if self.mem.cas(at, old, word).is_ok() {
-                break (ours && ahead == 0).then(|| tagged_count(old));
+                break;
             }
-        };
-        if let Some(plan) = sub.gcra() {
-            // Recent hits are charged in full. Others may have been charged to an evicted row or
-            // have refilled, so they are dated to the start of their epoch. `fold` adds the result,
-            // in the ticks of the bucket's clock, to the debt. spec: adm-15
-            let is_recent = age == Age::Recent && (before.is_some() || predates);
-            let before = before.unwrap_or(0);
-            let ticks = if is_recent {
-                u64::from(total.saturating_sub(before)) << plan.tick_shift()
-            } else {
-                let owed = plan.debt_without_baseline(total, epoch, now_ns);
-                owed.saturating_sub(plan.debt_without_baseline(before, epoch, now_ns))
-            };
-            self.fold(sub, plan, spot, ticks, now_ns)
-        } else if fmt.same_owner(self.mem.load(base + HEAD), spot.head) {
+        }
+        if fmt.same_owner(self.mem.load(base + HEAD), spot.head) {
             Publish::Published
         } else {
             Publish::Absent

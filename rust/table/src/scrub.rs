@@ -26,7 +26,7 @@ use crate::mem::Mem;
 use crate::pool::Row;
 use crate::stats::Stat;
 use crate::types::DirtyRow;
-use crate::word::{Spot, State, epoch_ahead, tagged_count, tagged_epoch, tagged_is_of};
+use crate::word::{NARROW, Spot, State, epoch_ahead, tagged_count, tagged_epoch, tagged_is_of};
 use gabion_rule::{Key, RuleIdx};
 use std::ops::Range;
 
@@ -35,7 +35,8 @@ impl<M: Mem> Table<M> {
     /// local counts of live rows, like [`Table::drain_dirty`], so that the caller can find hits
     /// that it has not replicated yet.
     pub fn scrub(&self, cursor: &mut u64, rows: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
-        let total = self.layout.slots;
+        let pool = &self.layout.pool;
+        let total = pool.slots();
         if self.is_unused() {
             // Nothing needs to be read, but the cursor advances as if the slots had been visited.
             *cursor = (*cursor % total as u64 + rows.min(total) as u64) % total as u64;
@@ -45,8 +46,8 @@ impl<M: Mem> Table<M> {
         let mut left = rows.min(total);
         // The cursor runs set by set, so that one line of tags rules out a whole unused set.
         while left > 0 {
-            let (pool, offset) = self.layout.locate(position);
-            let (set, first_way) = (offset / pool.ways, offset % pool.ways);
+            let set = position / pool.ways;
+            let first_way = position % pool.ways;
             let count = left.min(pool.ways - first_way);
             // The dirty bitmap flags changed rows for the driver, in two levels. A worker that is
             // killed can leave only one level set, so repair one word of it per 64 slots.
@@ -74,11 +75,11 @@ impl<M: Mem> Table<M> {
     /// runs this over the whole table at full speed when cluster time steps back by more than 50
     /// ms, and meanwhile makes no *checkpoints*, the replicated records of a token bucket's debt.
     ///
-    /// A *replayed* token bucket, whose debt the driver computes from the times of all members'
-    /// hits, moves back with the clock. A window whose head is now in the future is freed, unless
-    /// it is `paced` or `strict`, which must keep their local counts. `f` is called for each of
-    /// these, so that the caller replays or rebuilds the key from the replicated counts. The step
-    /// thus creates no debt, and later hits count in the same epoch as on other members.
+    /// A token bucket, whose debt the driver computes from the times of all members' hits, moves
+    /// back with the clock. A window whose head is now in the future is freed, unless it is `paced`
+    /// or `strict`, which must keep their local counts. `f` is called for each of these, so that
+    /// the caller replays or rebuilds the key from the replicated counts. The step thus creates no
+    /// debt, and later hits count in the same epoch as on other members.
     // defines: pmp-14
     pub fn rewind(
         &self,
@@ -90,8 +91,8 @@ impl<M: Mem> Table<M> {
         if self.is_unused() {
             return;
         }
-        for bit in slots.start..slots.end.min(self.layout.slots) {
-            let (pool, slot) = self.layout.locate(bit);
+        let pool = &self.layout.pool;
+        for slot in slots.start..slots.end.min(pool.slots()) {
             let (set, way) = pool.set_and_way(slot);
             if !self.was_used(pool, set, way) {
                 continue;
@@ -116,7 +117,8 @@ impl<M: Mem> Table<M> {
     /// Frees a slot's abandoned claim or expired row. A row that is still in use has its old words
     /// cleared, and its counts passed to `f`.
     fn scrub_row(&self, pool: &Pool, slot: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
-        let fmt = self.layout.format_in(pool);
+        // Every format has the state in the same bits.
+        let fmt = NARROW;
         let at = pool.row(slot) + HEAD;
         let head = self.mem.load(at);
         let empty = fmt.emptied(head);
@@ -152,7 +154,7 @@ impl<M: Mem> Table<M> {
                     self.clear_denial(sub, slot);
                 }
                 self.clear_old(sub, spot, now_ns);
-                self.export(pool, slot, now_ns, f);
+                self.export(slot, now_ns, f);
             }
         }
     }

@@ -25,7 +25,7 @@ use crate::losses::Loss;
 use crate::mem::{Fault, Mem};
 use crate::pool::Row;
 use crate::stats::Stat;
-use crate::word::{COMMON_GEN_MASK, HeadFormat, Spot, State, sign_extend};
+use crate::word::{COMMON_GEN_MASK, HeadFormat, NARROW, Spot, State, sign_extend};
 use crate::worth::Worth;
 
 impl<M: Mem> Table<M> {
@@ -102,7 +102,7 @@ impl<M: Mem> Table<M> {
     pub(crate) fn evict(&self, sub: &Sub, evictee: Evictee<'_>, now_ns: u64) -> bool {
         let (spot, fmt) = match evictee {
             Evictee::Nobody => return true,
-            Evictee::Claim(spot) => (spot, self.layout.format_in(&sub.pool)),
+            Evictee::Claim(spot) => (spot, NARROW),
             Evictee::Row(row, _) => (row.spot, row.sub.format),
         };
         let at = sub.row(spot.slot) + HEAD;
@@ -143,7 +143,7 @@ impl<M: Mem> Table<M> {
         if worth.is_used {
             // Only the hits that the gossip thread has collected can have reached a peer, and a
             // dirty row has others. That is told apart only for quotas.
-            let is_announced = !sub.priority.is_quota() || !self.is_dirty(sub, row.spot.slot);
+            let is_announced = !sub.priority.is_quota() || !self.is_dirty(row.spot.slot);
             let loss = if is_announced {
                 Loss::Here
             } else {

@@ -18,6 +18,7 @@ pub(crate) fn spec(n: u8, algorithm: Algorithm) -> SubSpec {
         plan: Plan::new(&algorithm),
         cardinality: None,
     }
+    .with_lineage(n.into())
 }
 
 pub(crate) fn fixed(n: u8, limit: u32, window_ns: u64) -> SubSpec {
@@ -137,36 +138,33 @@ fn one_over_its_limit_leaves_the_other_uncharged() {
 
 #[test]
 fn dirty_rows_and_remote_totals_meet() {
-    let t = Table::private(1 << 20, &[fixed(1, 10, S), bucket(2, 1, S, 10)]).unwrap();
-    for rule in 0..2 {
-        assert_eq!(admits(&t, rule, 5, 3, T0), 3);
-        let mut rows = vec![];
-        assert_eq!(t.drain_dirty(10, T0, &mut |r| rows.push(r)), 1);
-        assert_eq!(rows.len(), 1);
-        let (r, epoch) = (rows[0], t.layout.subs[usize::from(rule)].plan.epoch_of(T0));
-        assert_eq!(
-            (r.rule, r.key, r.n, r.counts[0]),
-            (rule, key(5), 1, (epoch, 3))
-        );
-        assert_eq!(t.drain_dirty(10, T0, &mut |_| panic!("drained")), 0);
-        assert_eq!(
-            t.publish_remote(rule, key(6), epoch, 3, T0),
-            Publish::Absent
-        );
-        assert_eq!(
-            t.publish_remote(rule, key(5), epoch, 3, T0),
-            Publish::Published
-        );
-        assert_eq!(
-            t.publish_remote(rule, key(5), epoch, 2, T0),
-            Publish::Unchanged
-        );
-        assert_eq!(
-            t.publish_remote(rule, key(5), epoch + 9, 2, T0),
-            Publish::Stale
-        );
-    }
+    let t = Table::private(1 << 20, &[fixed(1, 10, S)]).unwrap();
+    assert_eq!(admits(&t, 0, 5, 3, T0), 3);
+    let mut rows = vec![];
+    assert_eq!(t.drain_dirty(10, T0, &mut |r| rows.push(r)), 1);
+    let [r] = rows[..] else { panic!("{rows:?}") };
+    let epoch = T0 / S;
+    assert_eq!(
+        (r.rule, r.key, r.n, r.counts[0]),
+        (0, key(5), 1, (epoch, 3))
+    );
+    assert_eq!(t.drain_dirty(10, T0, &mut |_| panic!("drained")), 0);
+    let publish = |k, epoch, total| t.publish_remote(0, key(k), epoch, total, T0);
+    assert_eq!(publish(6, epoch, 3), Publish::Absent);
+    assert_eq!(publish(5, epoch, 3), Publish::Published);
+    assert_eq!(publish(5, epoch, 2), Publish::Unchanged);
+    assert_eq!(publish(5, epoch + 9, 2), Publish::Stale);
     assert_eq!(admits(&t, 0, 5, 9, T0), 4);
+}
+
+/// A state file that was saved beside a member of release 0.1 can have such totals.
+#[test]
+fn a_total_for_a_token_bucket_is_skipped() {
+    let t = Table::private(1 << 20, &[bucket(1, 1, S, 10)]).unwrap();
+    assert_eq!(admits(&t, 0, 5, 3, T0), 3);
+    let epoch = t.layout.subs[0].plan.epoch_of(T0);
+    assert_eq!(t.publish_remote(0, key(5), epoch, 4, T0), Publish::Stale);
+    assert_eq!(admits(&t, 0, 5, 9, T0), 7);
 }
 
 fn ask<M: Mem>(t: &Table<M>, charges: &[(u16, u64, u32, Mode)]) -> (Decision, Vec<Charge>) {
@@ -425,41 +423,6 @@ fn remote_totals_count_and_only_rise() {
         t.publish_remote(0, key(1), e, u64::MAX, T0),
         Publish::Published
     );
-}
-
-#[test]
-fn a_token_bucket_folds_remote_increases_capped() {
-    let t = Table::private(1 << 20, &[bucket(1, 100, S, 20)]).unwrap();
-    let epoch = t.layout.subs[0].plan.epoch_of(T0);
-    assert_eq!(admits(&t, 0, 1, 1, T0), 1);
-    // The row was created in this epoch, so part of the total may have drained already.
-    assert_eq!(
-        t.publish_remote(0, key(1), epoch, 3, T0),
-        Publish::Published
-    );
-    assert_eq!(t.read(0, key(1), T0).remaining, 19);
-    assert_eq!(
-        t.publish_remote(0, key(1), epoch, 8, T0),
-        Publish::Published
-    );
-    assert_eq!(t.read(0, key(1), T0).remaining, 14, "five more");
-    assert_eq!(
-        t.publish_remote(0, key(1), epoch, 8_000, T0),
-        Publish::Published
-    );
-    let wait = one(&t, 0, 1, 1, T0).verdict.retry_after_ns;
-    assert!(
-        wait <= 32_000_000,
-        "a healed partition is paid for with {wait} ns, not with 80 s"
-    );
-    // In the next epoch the row is old enough to know that a first total is all increase.
-    let later = (epoch + 1) * t.layout.subs[0].plan.epoch_ns() + S;
-    assert_eq!(t.read(0, key(1), later).remaining, 20);
-    assert_eq!(
-        t.publish_remote(0, key(1), epoch + 1, 6, later),
-        Publish::Published
-    );
-    assert_eq!(t.read(0, key(1), later).remaining, 14);
 }
 
 #[test]

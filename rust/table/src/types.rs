@@ -57,7 +57,7 @@ impl SubSpec {
         }
     }
 
-    /// The same counters with the rule's further options. Call it before [`SubSpec::replayed`].
+    /// The same counters with the rule's further options.
     ///
     /// Under `overdraft` or `reserve`, a cost is recorded after it is spent, so a token bucket must
     /// be able to owe more than its capacity.
@@ -68,10 +68,9 @@ impl SubSpec {
         self
     }
 
-    /// The same counters, but a token bucket is *replayed*: members replicate the times of their
-    /// hits instead of totals. `lineage` is that of [`gabion_rule::RuleTable::lineage`], and
-    /// identifies the bucket whatever its rate and burst. spec: bkt-1
-    pub fn replayed(mut self, lineage: Option<u64>) -> SubSpec {
+    /// The same counters, with a token bucket's [lineage](GcraPlan::lineage), which is
+    /// [`gabion_rule::RuleTable::counter_name`]. A window stays as it is. spec: bkt-1
+    pub fn with_lineage(mut self, lineage: u64) -> SubSpec {
         self.plan = self.plan.map_bucket(|bucket| bucket.with_lineage(lineage));
         self
     }
@@ -90,7 +89,7 @@ pub struct Charge {
     pub peek: u32,
     /// The rule's mode.
     pub mode: Mode,
-    /// A limit for this charge that replaces the window's. For a replayed token bucket it lowers
+    /// A limit for this charge that replaces the window's. For a token bucket it lowers
     /// the burst. spec: bkt-8
     pub limit: Option<u32>,
     /// A caller-chosen id, such as an index, by which a decision names the deciding charge.
@@ -238,7 +237,7 @@ pub struct DirtyRow {
     pub generation: u16,
     /// (full epoch, local hits), newest first. The hits are the row's running total for the epoch,
     /// not an increase. Within a generation and epoch they never decrease, unless the clock steps
-    /// back. For a replayed token bucket, use [`DirtyRow::slots`] instead.
+    /// back. For a token bucket, use [`DirtyRow::slots`] instead.
     pub counts: [(u64, u32); 2],
     /// The number of valid entries in `counts`: 1 or 2.
     pub n: u8,
@@ -246,11 +245,11 @@ pub struct DirtyRow {
 
 impl DirtyRow {
     /// Marks an epoch of `counts` as the time of the first hit in a *slot*, one of the short
-    /// intervals by which a replayed token bucket groups its hits.
+    /// intervals by which a token bucket groups its hits.
     pub(crate) const TIMED: u64 = 1 << 63;
 
-    /// Whether it is the row of a replayed token bucket, whose counts are [`DirtyRow::slots`].
-    pub fn is_replayed(&self) -> bool {
+    /// Whether it is the row of a token bucket, whose counts are [`DirtyRow::slots`].
+    pub fn is_bucket(&self) -> bool {
         let (epoch, _) = self.counts[0];
         epoch & Self::TIMED != 0
     }
@@ -274,9 +273,8 @@ pub enum Publish {
     Unchanged,
     /// The key has no row, or its row was freed or reused during the call.
     Absent,
-    /// The epoch has expired or is too far ahead, or the rule is unknown or takes no totals (a
-    /// replayed token bucket without a twin, the hidden rule that takes the totals of release 0.1).
-    /// The total was not stored.
+    /// The epoch has expired or is too far ahead, or the rule is unknown or is a token bucket. The
+    /// total was not stored.
     Stale,
 }
 

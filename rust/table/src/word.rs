@@ -32,6 +32,8 @@
 
 use crate::mem::{Fault, Mem};
 
+/// The width of the count at the low end of a head.
+const COUNT_BITS: u32 = 24;
 pub(crate) const EPOCH_BITS: u32 = 22;
 pub(crate) const EPOCH_MASK: u64 = (1 << EPOCH_BITS) - 1;
 pub(crate) const KEY_MASK: u64 = (1 << 48) - 1;
@@ -72,27 +74,16 @@ pub(crate) struct Spot {
 /// The positions of a head's fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HeadFormat {
-    /// The width of the count at the low end of the word.
-    count_bits: u32,
     /// Mask of the bits above the generation that extend the count.
     count_high: u64,
 }
 
 /// Limits below 2^23, and token buckets.
-pub(crate) const NARROW: HeadFormat = HeadFormat {
-    count_bits: 24,
-    count_high: 0,
-};
+pub(crate) const NARROW: HeadFormat = HeadFormat { count_high: 0 };
 /// Any limit; generations of 8 bits. State and generation are where [`NARROW`] has them, so both
 /// can be read before the row's rule is known.
 pub(crate) const WIDE: HeadFormat = HeadFormat {
-    count_bits: 24,
     count_high: 0xff << 56,
-};
-/// Any limit, in the table layout of release 0.1: `gen8 | state2 | epoch22 | count32`.
-pub(crate) const WIDE_V1: HeadFormat = HeadFormat {
-    count_bits: 32,
-    count_high: 0,
 };
 
 /// The bits of a generation that every format has.
@@ -106,7 +97,7 @@ impl HeadFormat {
     #[inline(always)]
     pub(crate) fn generation(self, head: u64) -> u64 {
         // The 24 bits between the count and the generation are the epoch and the state.
-        (head & !self.count_high) >> (self.count_bits + 24)
+        (head & !self.count_high) >> (COUNT_BITS + 24)
     }
     /// The head that frees a row and keeps its generation.
     #[inline(always)]
@@ -119,7 +110,7 @@ impl HeadFormat {
     }
     #[inline(always)]
     pub(crate) fn state(self, head: u64) -> State {
-        match head >> (self.count_bits + EPOCH_BITS) & 3 {
+        match head >> (COUNT_BITS + EPOCH_BITS) & 3 {
             1 => State::Pending,
             2 => State::Live,
             3 => State::Tail,
@@ -136,20 +127,20 @@ impl HeadFormat {
     pub(crate) fn is_live_in(self, head: u64, epoch: u64) -> bool {
         let fields = (1 << (EPOCH_BITS + 2)) - 1;
         let wanted = (State::Live as u64) << EPOCH_BITS | epoch & EPOCH_MASK;
-        (head >> self.count_bits ^ wanted) & fields == 0
+        (head >> COUNT_BITS ^ wanted) & fields == 0
     }
     #[inline(always)]
     pub(crate) fn is_live(self, head: u64) -> bool {
-        head >> (self.count_bits + EPOCH_BITS) & 3 == State::Live as u64
+        head >> (COUNT_BITS + EPOCH_BITS) & 3 == State::Live as u64
     }
     #[inline(always)]
     pub(crate) fn epoch(self, head: u64) -> u64 {
-        head >> self.count_bits & EPOCH_MASK
+        head >> COUNT_BITS & EPOCH_MASK
     }
     /// The local count. In a wide head, bits 56 to 63 move down by 32 to become bits 24 to 31.
     #[inline(always)]
     pub(crate) fn count(self, head: u64) -> u64 {
-        head & ((1 << self.count_bits) - 1) | (head & self.count_high) >> 32
+        head & ((1 << COUNT_BITS) - 1) | (head & self.count_high) >> 32
     }
     /// The largest local count; counts saturate at it.
     #[inline(always)]
@@ -159,19 +150,19 @@ impl HeadFormat {
     /// A head of this generation and state, with `payload` in the 46 bits that all formats have.
     #[inline(always)]
     pub(crate) fn make(self, generation: u64, state: State, payload: u64) -> u64 {
-        (generation << 2 | state as u64) << (self.count_bits + EPOCH_BITS) | payload
+        (generation << 2 | state as u64) << (COUNT_BITS + EPOCH_BITS) | payload
     }
     /// `head` with another epoch and count. Its generation and state stay.
     #[inline(always)]
     pub(crate) fn with(self, head: u64, epoch: u64, count: u64) -> u64 {
-        let keep = !((1 << (self.count_bits + EPOCH_BITS)) - 1) & !self.count_high;
-        let count = count & ((1 << self.count_bits) - 1) | count << 32 & self.count_high;
-        head & keep | (epoch & EPOCH_MASK) << self.count_bits | count
+        let keep = !((1 << (COUNT_BITS + EPOCH_BITS)) - 1) & !self.count_high;
+        let count = count & ((1 << COUNT_BITS) - 1) | count << 32 & self.count_high;
+        head & keep | (epoch & EPOCH_MASK) << COUNT_BITS | count
     }
     /// Whether two heads have the same generation and state, and so serve the same key.
     #[inline(always)]
     pub(crate) fn same_owner(self, a: u64, b: u64) -> bool {
-        ((a ^ b) & !self.count_high) >> (self.count_bits + EPOCH_BITS) == 0
+        ((a ^ b) & !self.count_high) >> (COUNT_BITS + EPOCH_BITS) == 0
     }
 }
 
@@ -258,10 +249,10 @@ mod tests {
 
     #[test]
     fn heads_keep_their_fields() {
-        for f in [NARROW, WIDE, WIDE_V1] {
+        for f in [NARROW, WIDE] {
             let g = f.generation_mask();
             let h = f.with(f.make(g, State::Live, 0), EPOCH_MASK, f.count_max());
-            assert_eq!(h, !(1 << (f.count_bits + EPOCH_BITS)));
+            assert_eq!(h, !(1 << (COUNT_BITS + EPOCH_BITS)));
             assert_eq!((f.generation(h), f.state(h)), (g, State::Live));
             assert_eq!((f.epoch(h), f.count(h)), (EPOCH_MASK, f.count_max()));
             assert_eq!(f.next_generation(h), 0);

@@ -80,7 +80,7 @@ impl<M: Mem> Table<M> {
     /// collected, which its eviction would lose for the whole cluster.
     pub(crate) fn rank(&self, sub: &Sub, worth: &Worth, slot: usize, now_ns: u64) -> u64 {
         let hits = worth.hits.min(u32::MAX.into());
-        let dirty = u64::from(self.is_dirty(sub, slot));
+        let dirty = u64::from(self.is_dirty(slot));
         // 50 hits in a dirty row with 3 epochs left rank 50 << 9 | 1 << 8 | 3.
         let mut rank = hits << 9 | dirty << 8 | worth.life.min(255);
         if worth.exhausted {

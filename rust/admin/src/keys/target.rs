@@ -63,18 +63,19 @@ struct LimitOverride {
     requests: Option<u32>,
 }
 
-/// The hash of a key, in its present form and in that of an earlier release.
+/// The hashes under which a key may be counted.
 #[derive(Clone, Copy)]
 struct Keys {
     key: Key,
-    /// The same as an earlier release computes it. A reset must clear that counter too.
-    legacy: Key,
+    /// The other hash of a limit override, whose stored counts can be under either. A reset must
+    /// clear that counter too.
+    other: Key,
 }
 
 impl Keys {
-    /// The hashes of a counter whose text is not known, so that no legacy hash can be computed.
+    /// The hashes of a counter that has only this hash, or whose text is not known.
     fn of_id(key: Key) -> Self {
-        Self { key, legacy: key }
+        Self { key, other: key }
     }
 }
 
@@ -87,8 +88,8 @@ pub(crate) struct Counter<'a, M: Mem> {
     /// The rule's index in the driver, which is the thread that runs gossip.
     pub(crate) in_driver: RuleIdx,
     pub(crate) key: Key,
-    /// The same as an earlier release computes it.
-    pub(crate) legacy: Key,
+    /// See [`Keys::other`].
+    pub(crate) other: Key,
     /// The target's entries, each with its name.
     pub(crate) entries: Descriptor,
     /// The key as this member shows it.
@@ -358,7 +359,7 @@ impl<'a> Target<'a> {
             (_, Some(_)) if counted.is_some() && may_be_literal(&text) => {
                 (text_of(admin, &limit, &entries), counted?)
             }
-            // The key is listed. A reading that hashes to it also supplies the legacy hash.
+            // The key is listed. A reading that hashes to it also supplies the other hash.
             (Some(known), _) => {
                 let keys = candidates.into_iter().find(|keys| keys.key == known.key);
                 (known.text, keys.unwrap_or(Keys::of_id(known.key)))
@@ -378,7 +379,7 @@ impl<'a> Target<'a> {
             hasher,
             in_driver,
             key: keys.key,
-            legacy: keys.legacy,
+            other: keys.other,
             entries,
             text,
             is_listed,
@@ -432,18 +433,17 @@ impl<'a> Target<'a> {
                 domain: self.domain?.as_bytes(),
                 entries: &borrowed(entries),
             };
-            let (key, legacy) = call.keys(hasher, limit.state.table?, admin.now_ns());
-            return Some(Keys { key, legacy });
+            let (key, other) = call.keys(hasher, limit.state.table?, admin.now_ns());
+            return Some(Keys { key, other });
         }
         let rules = admin.rules();
         let index = RuleIdx::try_from(limit.index).ok()?;
         let entries = counted_by(rules, index, entries)?;
         let entries = borrowed(&entries);
         let generation = limit.state.generation;
-        Some(Keys {
-            key: rules.key(hasher, index, &entries, generation)?,
-            legacy: rules.legacy_key(hasher, index, &entries, generation)?,
-        })
+        rules
+            .key(hasher, index, &entries, generation)
+            .map(Keys::of_id)
     }
 }
 

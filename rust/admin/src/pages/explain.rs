@@ -24,7 +24,7 @@ use gabion_pipeline::clients::Client;
 use gabion_pipeline::{Batch, Check, Descriptor, Rules, Store};
 use gabion_rule::own_limits::{self, OwnLimit};
 use gabion_rule::{
-    Applies, Counted, FlagIdx, Key, KeyHasher, Matching, Rule, RuleIdx, RuleTable, Share,
+    Applies, Counted, FlagIdx, KeyHasher, Matching, Rule, RuleIdx, RuleTable, Share,
 };
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;
@@ -531,7 +531,7 @@ fn preview<A: Admin>(
 }
 
 /// Presents one rule and its table to the pipeline, in place of an adapter. `preview` selects the
-/// rule and the key itself, so flags and the keys of earlier releases are not needed.
+/// rule and the key itself, so flags are not needed.
 struct Counter<'a, M: Mem> {
     limit: &'a Limit<'a, M>,
     rules: &'a RuleTable,
@@ -571,10 +571,6 @@ impl<M: Mem> Store for Counter<'_, M> {
     fn counters(&self, _: u16) -> Option<&Table<M>> {
         let (table, _) = self.limit.state.table?;
         Some(table)
-    }
-
-    fn legacy_key(&self, _: &Check) -> Option<Key> {
-        None
     }
 
     fn slots(&self) -> Option<&dyn Slots> {

@@ -160,12 +160,11 @@ async fn reset_counters(
         let rows = table.keys_of(at, key, admin.now_ns());
         if controller.driver.is_some() {
             replicated.extend(rows.into_iter().map(|row| (counter.in_driver, row)));
-            // An earlier release may have counted the key under another hash.
-            if counter.legacy != key {
-                replicated.push((counter.in_driver, counter.legacy));
+            // A limit override may be counted under another hash.
+            if counter.other != key {
+                replicated.push((counter.in_driver, counter.other));
             }
         } else {
-            table.forget_legacy(at, counter.legacy);
             for row in rows {
                 table.forget_current(at, row.refunds(), admin.now_ns());
                 is_busy |= table.forget_current(at, row, admin.now_ns()) == Forget::Busy;

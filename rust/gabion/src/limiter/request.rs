@@ -25,7 +25,7 @@ use gabion_pipeline::caller::Caller;
 use gabion_pipeline::clients::{Client, counts_by_address, counts_by_forwarded, forwarded_in_key};
 use gabion_pipeline::lifecycle::{Catalog, Host};
 use gabion_rule::queue::Tenant;
-use gabion_rule::{Dropped, Key, Matching, Mode, Rule, RuleIdx, RuleTable, Scan};
+use gabion_rule::{Dropped, Matching, Mode, Rule, RuleIdx, RuleTable, Scan};
 use gabion_table::RawMem;
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;
@@ -332,12 +332,6 @@ impl Store for Request<'_> {
     #[inline(always)]
     fn counters(&self, _zone: u16) -> Option<&Counters> {
         self.policy.ruleset.counters.as_deref()
-    }
-
-    /// The key under which release 0.1 counts the check. It is needed only during an upgrade.
-    fn legacy_key(&self, check: &Check) -> Option<Key> {
-        self.descriptor(check)?
-            .legacy_key(&self.policy.ruleset, check.rule)
     }
 
     fn slots(&self) -> Option<&dyn Slots> {

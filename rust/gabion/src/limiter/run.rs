@@ -411,7 +411,7 @@ impl Request<'_> {
         let policy = self.policy;
         let stats = &turn.worker.stats;
         let now_ns = charged.now_ns();
-        let summary = turn.worker.batch.report(self, charged, |finding, denied| {
+        let summary = turn.worker.batch.report(charged, |finding, denied| {
             let rule = finding.check.rule;
             finding.count(denied, |counter, n| stats.add(policy, rule, counter, n));
             stats.note_match(policy, rule, now_ns);

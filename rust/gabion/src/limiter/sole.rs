@@ -12,7 +12,6 @@
 use std::time::Instant;
 
 use gabion_driver::HitWeight;
-use gabion_rule::Key;
 use gabion_table::RawMem;
 use gabion_table::denied::DeniedKeys;
 
@@ -25,7 +24,7 @@ use super::workers::Turn;
 use crate::runtime::{Counters, Ruleset};
 use gabion_pipeline::clients::Client;
 use gabion_pipeline::run::{Charged, Progress, Sole};
-use gabion_pipeline::{Check, Entry, Rules as _, Store};
+use gabion_pipeline::{Entry, Rules as _, Store};
 
 /// A small stand-in for a [`Request`]. It gives the pipeline only the counters and the client's
 /// address, which is all that admission under a sole rule needs.
@@ -39,11 +38,6 @@ impl Store for OneEntry<'_> {
 
     fn counters(&self, zone: u16) -> Option<&Counters> {
         self.ruleset.counters(zone)
-    }
-
-    /// A check that needs its key from release 0.1 leaves this path, so this is never needed here.
-    fn legacy_key(&self, _check: &Check) -> Option<Key> {
-        None
     }
 
     /// The client, if the attribute is an address whose network an operator has banned or exempted.

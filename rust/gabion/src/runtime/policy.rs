@@ -26,7 +26,7 @@ use gabion_observe::sampling::Samples;
 use gabion_pipeline::lifecycle::{Catalog, Host};
 use gabion_rule::policy::FlagSpec;
 use gabion_rule::queue::Tenant;
-use gabion_rule::{FlagIdx, Key, KeyHasher, OverrideUnit, RuleError, RuleIdx, RuleTable, Share};
+use gabion_rule::{FlagIdx, KeyHasher, OverrideUnit, RuleError, RuleIdx, RuleTable, Share};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;
 use gabion_table::{RawMem, Table};
@@ -214,12 +214,6 @@ impl Store for Ruleset {
     #[inline]
     fn counters(&self, _zone: u16) -> Option<&Counters> {
         self.counters.as_deref()
-    }
-
-    /// During a rolling upgrade, members of release 0.1 count a token bucket under another key.
-    /// That key is computed from a request's values, which a ruleset does not have.
-    fn legacy_key(&self, _check: &Check) -> Option<Key> {
-        None
     }
 
     fn slots(&self) -> Option<&dyn Slots> {

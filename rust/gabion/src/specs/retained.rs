@@ -142,7 +142,7 @@ mod tests {
         let rules: Vec<_> = rules.iter().map(rule).collect();
         let policy = parse_limits("test", &format!("limits: [{}]", rules.join(", ")));
         let table = RuleTable::build(policy.expect("a policy").rules).expect("rules");
-        TableSpecs::of(&table.with_replayed_buckets())
+        TableSpecs::of(&table)
     }
 
     #[test]

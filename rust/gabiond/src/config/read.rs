@@ -134,7 +134,7 @@ fn rule_table(
     match RuleTable::with_attributes(rules, attributes) {
         // This makes the keys of token buckets independent of their rate and burst, so that their
         // counters survive a change of either.
-        Ok(rules) => Some(rules.with_replayed_buckets()),
+        Ok(rules) => Some(rules),
         Err(_) if !problems.is_empty() => None, // already reported, with a location
         Err(errors) => {
             for error in &errors {

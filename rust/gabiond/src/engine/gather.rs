@@ -20,7 +20,7 @@ use gabion_pipeline::clients::{Client, counts_by_address, counts_by_forwarded, f
 use gabion_pipeline::lifecycle::{Catalog, Host};
 use gabion_pipeline::{Batch, Check, Cost, Descriptor, Entry, ReferenceMode, Selector, Store};
 use gabion_rule::queue::Tenant;
-use gabion_rule::{Applies, Counted, Dropped, Key, RuleIdx, Scan};
+use gabion_rule::{Applies, Counted, Dropped, RuleIdx, Scan};
 use gabion_table::RawMem;
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;
@@ -48,13 +48,6 @@ impl Store for Call<'_> {
     /// Only nginx has several tables (zones), so the zone is ignored.
     fn counters(&self, _zone: u16) -> Option<&Counters> {
         self.policy.ruleset.counters.as_deref()
-    }
-
-    /// The key that release 0.1 gives this check's counter, for a rolling upgrade.
-    #[cold]
-    fn legacy_key(&self, check: &Check) -> Option<Key> {
-        let descriptor = self.request.descriptors.get(check.descriptor)?;
-        Descriptor(&keys_and_values(descriptor)).legacy_key(&self.policy.ruleset, check.rule)
     }
 
     /// The table of what admitted requests hold while they run, as under a concurrency limit.

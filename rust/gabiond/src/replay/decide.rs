@@ -46,7 +46,7 @@ pub(super) fn bottomless(rate: Rate, epoch_ns: u64) -> GcraPlan {
 fn without_limit(rule: &Rule, spec: &SubSpec) -> SubSpec {
     let plan = Plan::new(&rule.algorithm).map_window(|window| window.with_limit(OPEN_LIMIT));
     let plan = plan.map_bucket(|bucket| bottomless(rule.rate, bucket.epoch_ns()));
-    SubSpec { plan, ..*spec }
+    SubSpec { plan, ..*spec }.with_lineage(spec.identity.short())
 }
 
 /// The attributes that a record has.
@@ -132,11 +132,6 @@ impl Store for Counts<'_> {
 
     fn counters(&self, _zone: u16) -> Option<&Counters> {
         Some(self.counters)
-    }
-
-    /// Such keys are only for peers of release 0.1, and a replay has no peers.
-    fn legacy_key(&self, _check: &Check) -> Option<Key> {
-        None
     }
 
     fn ban(&self, check: &Check) -> Option<Ban> {

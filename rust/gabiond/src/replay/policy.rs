@@ -249,7 +249,7 @@ impl Policy {
         Ok(Self {
             // Token buckets get the same kind of keys as in a live member. This *replayed* is the
             // rule table's word, and has nothing to do with the command.
-            table: table.with_replayed_buckets(),
+            table,
             attributes,
             descriptors,
             warnings: Vec::new(),

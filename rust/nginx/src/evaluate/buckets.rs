@@ -195,7 +195,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         } else {
             Counter::Denied
         };
-        let summary = batch.report(self, charged, |finding, denied| {
+        let summary = batch.report(charged, |finding, denied| {
             self.record(finding, denied, denial)
         });
         let limited = self.limited(buckets, dry_run, start, &summary);

@@ -102,10 +102,6 @@ impl<R: RequestContext> Store for Capped<'_, '_, R> {
         self.evaluator.counters(zone)
     }
 
-    fn legacy_key(&self, check: &Check) -> Option<Key> {
-        self.evaluator.legacy_key(check)
-    }
-
     fn slots(&self) -> Option<&dyn Slots> {
         self.evaluator.slots()
     }
@@ -288,7 +284,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
             self.record_would_deny(batch);
         } else {
             let charged = self.charge(batch, now_ns);
-            let summary = batch.report(self, charged, |found, denied| {
+            let summary = batch.report(charged, |found, denied| {
                 self.record(found, denied, Counter::Denied)
             });
             let decided = Decided::of(&summary, now_ns);

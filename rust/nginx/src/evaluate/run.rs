@@ -316,7 +316,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         let now_ns = charged.now_ns();
         let mut status = self.count_outcomes(&scratch.outcomes);
         scratch.wide.clear();
-        let summary = scratch.batch.report(self, charged, |finding, denied| {
+        let summary = scratch.batch.report(charged, |finding, denied| {
             let outcome = (finding.check.rule, finding.counter());
             scratch.outcomes.push(outcome);
             self.record(finding, denied, Counter::Denied);

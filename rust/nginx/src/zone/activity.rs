@@ -11,11 +11,6 @@ use gabion_table::Mem;
 
 use super::Zone;
 
-/// Tells a time from a count. Release 0.1 counted skipped rules in the same word, and its memory
-/// stays readable. This many seconds after 1970 is in the year 2001, and no such count gets as
-/// high.
-const PLAUSIBLE_S: u64 = 1_000_000_000;
-
 impl<M: Mem> Zone<M> {
     /// Notes a match in a worker's slot. `now_s` is in seconds since 1970.
     #[cfg(feature = "ngx-module")]
@@ -63,12 +58,7 @@ impl<M: Mem> Zone<M> {
 
     /// The latest match in any worker.
     pub(crate) fn last_match_s(&self, rule: usize) -> Option<u64> {
-        self.words(rule).filter(|word| *word >= PLAUSIBLE_S).max()
-    }
-
-    /// The count of skipped rules that release 0.1 has left in those words.
-    pub(super) fn skipped(&self, rule: usize) -> u64 {
-        self.words(rule).filter(|word| *word < PLAUSIBLE_S).sum()
+        self.words(rule).max().filter(|&time_s| time_s > 0)
     }
 
     /// The requests that have lacked a rule's key, in one worker's slot. Other workers may share

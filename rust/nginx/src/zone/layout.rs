@@ -6,13 +6,12 @@
 //!
 //! `Zone` calls this file for every such word, so all processes compute the same offsets. They are
 //! in 64-bit words from the start of the zone. The control state (*orders*) is each rule's reset
-//! generation and flag settings. Memory from earlier releases must stay readable, so an existing
-//! zone's layout is read from its header.
+//! generation and flag settings. An existing zone has its number of slots in its header.
 
 use gabion_pipeline::stats::Counter;
 use gabion_table::Mem;
 
-use super::{AT_HAS_DELAYS, AT_SLOTS, FLAGS_OF_RULE, HEADER_WORDS};
+use super::{AT_SLOTS, FLAGS_OF_RULE, HEADER_WORDS};
 use crate::limits::{BOARD_BYTES_MAX, BOARD_BYTES_MIN, STAT_SLOTS};
 
 /// Words of one rule's control state: a setting and a name for each of its flags. The first word
@@ -30,24 +29,20 @@ pub struct Layout {
     pub(super) rules: usize,
     /// A power of two.
     pub(super) slots: usize,
-    /// Whether delays are counted, as they are from version 6 of the zone's format on.
-    pub(super) has_delays: bool,
 }
 
 impl Layout {
-    /// All [`STAT_SLOTS`] slots, as in every zone of version 4.
+    /// All [`STAT_SLOTS`] slots.
     pub(super) fn full(rules: usize) -> Layout {
         Layout {
             rules,
             slots: STAT_SLOTS,
-            has_delays: false,
         }
     }
 
     /// The layout of a new zone. With many rules workers share slots, to leave room for counters.
     pub fn fitted(rules: usize, zone_bytes: u64) -> Layout {
         let mut layout = Layout::full(rules);
-        layout.has_delays = true;
         // `orders(0)` is where the statistics end, in words of 8 bytes.
         while layout.slots > 1 && layout.orders(0) as u64 * 8 > zone_bytes / STATS_FRACTION {
             layout.slots /= 2;
@@ -57,17 +52,8 @@ impl Layout {
 
     /// The layout of an existing zone.
     pub fn read<M: Mem>(header: &M, rules: usize) -> Layout {
-        // Version 4 left this word at 0, and always had all slots.
-        let slots = match usize::try_from(header.load(AT_SLOTS)) {
-            Ok(slots @ 1..STAT_SLOTS) => slots,
-            _ => STAT_SLOTS,
-        };
-        let has_delays = header.load(AT_HAS_DELAYS) != 0;
-        Layout {
-            rules,
-            slots,
-            has_delays,
-        }
+        let slots = usize::try_from(header.load(AT_SLOTS)).unwrap_or(STAT_SLOTS);
+        Layout { rules, slots }
     }
 
     /// Words before the table: whole cache lines.
@@ -95,16 +81,12 @@ impl Layout {
     /// share no cache line with the control state, which every decision reads.
     pub(super) fn delays(self, rule: usize) -> Option<usize> {
         let first = self.orders(self.rules).next_multiple_of(8);
-        (self.has_delays && rule < self.rules).then_some(first + rule * DELAY_WORDS)
+        (rule < self.rules).then_some(first + rule * DELAY_WORDS)
     }
 
     /// The first word of the board.
     pub(super) fn board(self) -> usize {
-        let delays = if self.has_delays {
-            self.rules * DELAY_WORDS
-        } else {
-            0
-        };
+        let delays = self.rules * DELAY_WORDS;
         (self.orders(self.rules).next_multiple_of(8) + delays).next_multiple_of(8)
     }
 }

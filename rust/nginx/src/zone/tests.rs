@@ -100,49 +100,13 @@ fn statistics_add_up_over_slots_and_stay_in_their_rule() {
 }
 
 #[test]
-fn a_zone_of_version_4_opens_with_its_statistics_and_reset_generations() {
-    // Two rules: 64 words of header, 8 slots of 16 words a rule, 4 words of orders a rule.
-    let head = Arc::new(RawMem::private((328 + 1_536) * 8).unwrap());
-    for (at, word) in [(0, MAGIC), (1, 4), (3, 12), (81, 2), (305, 3), (324, 9)] {
-        head.swap(at, word);
-    }
-    assert_eq!(Zone::check(&head), Ok(()));
-    assert_eq!(
-        Layout::read(&head, 2).words_before_table(64 << 10),
-        head.len()
-    );
-    let zone = Zone::attach(head, table(), 2);
-    assert_eq!(
-        (zone.kept().node, zone.count(1, Stat::Rejected), zone.era(1)),
-        (12, 5, 9)
-    );
-    assert_eq!(zone.board().start, 328);
-}
-
-#[test]
-fn a_zone_of_version_5_opens_and_has_no_room_for_delays() {
-    // Two rules in 2 slots: statistics from word 64, orders from 128, the board from 136.
-    let head = Arc::new(RawMem::private((136 + 1_536) * 8).unwrap());
-    for (at, word) in [(0, MAGIC), (1, 5), (19, 2), (81, 2), (113, 3), (132, 9)] {
-        head.swap(at, word);
-    }
-    assert_eq!(Zone::check(&head), Ok(()));
-    let zone = Zone::attach(Arc::clone(&head), table(), 2);
-    zone.note_delay(0, false);
-    assert_eq!((zone.count(1, Stat::Rejected), zone.era(1)), (5, 9));
-    assert_eq!(
-        (zone.board().start, head.load(136), zone.delays(0)),
-        (136, 0, [0, 0])
-    );
-}
-
-#[test]
 fn statistics_of_many_rules_are_compact_and_do_not_overlap() {
     let layout = Layout::fitted(1_001, 1 << 20);
     assert!(layout.board() * 8 < 180 * 1_001);
     let head = Arc::new(RawMem::private(layout.words_before_table(0) * 8).unwrap());
     let zone = Zone::format_with(Arc::clone(&head), table(), layout, &KEPT);
     let all = (0..1_001).flat_map(|rule| STATS.map(|(stat, _)| (rule, stat)));
+    let all = all.filter(|(_, stat)| *stat != Stat::Skipped);
     all.clone()
         .for_each(|(rule, stat)| zone.note(rule, rule, stat));
     (0..1_001).for_each(|rule| zone.note_delay(rule, rule % 2 == 1));

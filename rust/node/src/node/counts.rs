@@ -15,12 +15,10 @@
 //! is a rule's set of counters, an *epoch* is a time bucket, and this *incarnation* is this run of
 //! this member.
 //!
-//! Three more terms select branches here:
+//! Two more terms select branches here:
 //!
 //! - A row is *deferred* if its sender held it back for longer than usual, so that more hits share
 //!   one update. Its increase then does not show the key's rate.
-//! - A total is *undated* if it rose by hits that may be old. Under a token bucket such hits must
-//!   not be charged as if they were new.
 //! - A link is *caught up* once neither side lacks earlier counts. Until then, and during a
 //!   *repair* (a request for rows that a comparison of hashes showed to be missing), old rows
 //!   arrive.
@@ -164,10 +162,6 @@ impl Node {
         let link = self.membership.links().get(link_id);
         let caught_up = link.is_some_and(Link::is_caught_up);
         let was_deferred = scope.origin == link.and_then(Link::origin);
-        // Rows from catching up, a relay or a repair may stand for old hits.
-        let is_recent = caught_up
-            && scope.origin.is_none()
-            && !self.repair.awaits(link_id, (limiter, scope.epoch, origin));
         let relays = self.membership.relay_targets(origin, link_id);
         let mut hits = 0u64;
         let mut jump = 0u32;
@@ -184,11 +178,7 @@ impl Node {
                     hits += u64::from(rise);
                     jump = jump.max(rise);
                     self.cx.stats.rows_raised += 1;
-                    if is_recent {
-                        self.cx.queue_total(id);
-                    } else {
-                        self.cx.queue_undated_total(shelf, id);
-                    }
+                    self.cx.queue_total(id);
                     self.replication
                         .requeue(shelf, id, &mut self.forwarding, &mut self.cx);
                     for &to in &relays {
@@ -370,11 +360,7 @@ impl Node {
             return;
         }
         self.cx.stats.rows_raised += counts.len() as u64;
-        if forward {
-            self.cx.queue_total(id);
-        } else {
-            self.cx.queue_undated_total(shelf, id);
-        }
+        self.cx.queue_total(id);
         self.replication
             .requeue(shelf, id, &mut self.forwarding, &mut self.cx);
         self.rises_in_hits(shelf, id, counts);
@@ -455,13 +441,6 @@ impl Node {
                     .queue_owing(shelf, id, used, &mut self.forwarding, &mut self.cx);
             }
         }
-    }
-
-    /// Whether the [`crate::Effect::RemoteTotal`] that was just polled is a token bucket's legacy
-    /// total (a plain count per epoch, for release 0.1), and rose by hits that may be old.
-    /// spec: bkt-9
-    pub fn take_undated(&mut self, limiter: RuleIdx, key: Key, epoch: u64) -> bool {
-        self.cx.outbox.take_undated((limiter, key, epoch))
     }
 
     /// Records that a count was dropped on its way between the node and the table that decides

@@ -77,7 +77,7 @@ impl Node {
     pub fn report_totals(&mut self, limiter: RuleIdx) {
         for (_, shelf) in Vec::from_iter(self.cx.cells.shelves_of(limiter)) {
             for id in self.cx.cells.ids_on(shelf) {
-                self.cx.queue_undated_total(shelf, id);
+                self.cx.queue_total(id);
             }
         }
     }
@@ -108,8 +108,8 @@ impl Node {
     /// travel under the same wire name as before.
     fn renumber(&mut self, old: &Limiters, renumbering: &Renumbering) {
         let new = &self.cx.limiters;
-        // For release 0.1, a token bucket also has plain counts per epoch. Their name changes with
-        // the rate, so they are dropped then, whereas its time slots stay.
+        // A token bucket's marks of lost hits travel under a name that changes with the rate, so
+        // they are dropped then, whereas its time slots stay.
         self.cx.cells.renumber(new, renumbering, |limiter, epoch| {
             let new_name = renumbering
                 .get(limiter)

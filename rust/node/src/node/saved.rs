@@ -149,9 +149,8 @@ impl Node {
             .ok_or(Refused::Origins)?;
         let id = cells.find_or_insert(shelf, count.key, Some(origin), count.value)?;
         if cells.raise_remote(shelf, id, origin, count.value)? > 0 {
-            // The new total is reported as hits of unknown age. It leaves less quota, which can
-            // make unpublished local hits urgent.
-            self.cx.queue_undated_total(shelf, id);
+            // The new total leaves less quota, which can make unpublished local hits urgent.
+            self.cx.queue_total(id);
             self.replication
                 .requeue(shelf, id, &mut self.forwarding, &mut self.cx);
         }

@@ -111,8 +111,8 @@ impl Node {
     /// Reports the peers' total of every key to the caller again.
     pub(super) fn queue_all_totals(&mut self) {
         for id in 0..self.cx.cells.id_limit() {
-            if let Some(shelf) = self.cx.cells.shelf_of(id) {
-                self.cx.queue_undated_total(shelf, id);
+            if self.cx.cells.shelf_of(id).is_some() {
+                self.cx.queue_total(id);
             }
         }
     }

@@ -140,9 +140,6 @@ impl Deferred {
         let spec = &cx.limiters[usize::from(shelf.limiter)];
         let end_ns = match Slot::of(shelf.epoch) {
             Some(slot) => slot.after_ns(1),
-            // A token bucket's row that is not a slot is kept for members of release 0.1. They date
-            // its hits by their arrival, so a delay would make the bucket refill late.
-            None if cx.limiters.series(shelf.limiter).is_some() => return false,
             None => (shelf.epoch + 1).saturating_mul(spec.epoch_ns),
         };
         end_ns.saturating_sub(DEFERRAL_NS) > cx.now.cluster_ns

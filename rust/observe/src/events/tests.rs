@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use gabion_pipeline::{Batch, Check, Descriptor, Rules};
+use gabion_pipeline::{Batch, Descriptor, Rules};
 use gabion_rule::policy::parse_limits;
 use gabion_rule::{FlagIdx, Share};
 use gabion_table::{SubSpec, Table};
@@ -44,10 +44,6 @@ impl Store for Ruleset {
 
     fn counters(&self, _zone: u16) -> Option<&Table<RawMem>> {
         Some(&self.counters)
-    }
-
-    fn legacy_key(&self, _check: &Check) -> Option<Key> {
-        None
     }
 }
 

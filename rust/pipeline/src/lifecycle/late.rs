@@ -36,11 +36,11 @@ use gabion_rule::in_flight::{Part, Report, Transfer};
 use gabion_rule::own_limits::rows::is_kin;
 use gabion_rule::{Holds, Key, Mode};
 use gabion_table::Table;
-use gabion_table::in_flight::{Slots, Want};
+use gabion_table::in_flight::Want;
 
 use super::{Catalog as _, End, Host, Lifecycle, Pending};
 use crate::prices::Settlements;
-use crate::{Batch, Check, Finding, Store};
+use crate::{Batch, Check, Finding};
 
 /// The statuses of a request whose client hung up, in nginx and in Envoy.
 const HANG_UPS: [&[u8]; 3] = [b"499", b"0", b"000"];
@@ -233,11 +233,7 @@ impl Lifecycle {
             part.hits = check.hits;
             !host.diverts(check, &part)
         });
-        let store = Late {
-            host,
-            pending: &self.pending,
-        };
-        batch.decide(&store, now_ns, |finding, _| (charging.record)(finding));
+        batch.decide(host, now_ns, |finding, _| (charging.record)(finding));
         self.claims.end(host.slots(), |claim| {
             let (_, ending) = endings.iter().find(|(ended, _)| ended == claim)?;
             Some(*ending)
@@ -296,7 +292,7 @@ impl Lifecycle {
         let mut claims = Vec::new();
         for part in parts {
             let check = host.catalog().late_check(part, 0);
-            // Release 0.3 sends no plan.
+            // The leases that release 0.3 has saved have no plan.
             let plan = part.plan.or_else(|| host.catalog().plan_of(&check?));
             life.pending.push(Pending {
                 part: Part { plan, ..*part },
@@ -306,7 +302,6 @@ impl Lifecycle {
                     Some(check) if check.holds() => check.meter.holds,
                     _ => Holds::Reservation,
                 },
-                legacy_key: None,
                 is_waived: false,
             });
             let Some(check) = check.filter(Check::holds) else {
@@ -363,34 +358,5 @@ pub fn divert(check: &Check, host: &impl Host) {
     if let Some(Pending { mut part, .. }) = Pending::under(check, host) {
         part.hits = check.hits;
         host.diverts(check, &part);
-    }
-}
-
-/// The host of a late charge, whose checks have the position of a [`Pending`] as their descriptor.
-///
-/// It exists to supply the *legacy key*, under which members of release 0.1 count a token bucket.
-/// The request's values are gone, so that key must come from the `Pending`.
-struct Late<'l, H> {
-    host: &'l H,
-    pending: &'l [Pending],
-}
-
-impl<H: Host> Store for Late<'_, H> {
-    type Mem = H::Mem;
-
-    fn counters(&self, zone: u16) -> Option<&Table<H::Mem>> {
-        self.host.counters(zone)
-    }
-
-    fn legacy_key(&self, check: &Check) -> Option<Key> {
-        self.pending.get(check.descriptor)?.legacy_key
-    }
-
-    fn slots(&self) -> Option<&dyn Slots> {
-        self.host.slots()
-    }
-
-    fn is_shared(&self, check: &Check) -> bool {
-        self.host.is_shared(check)
     }
 }

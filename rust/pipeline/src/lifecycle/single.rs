@@ -49,12 +49,11 @@ impl Single {
         let (&[slot], &[only]) = (&slots[..], &pending[..]) else {
             return None;
         };
-        // A key for release 0.1, or a status that has waived the cost, has no place in this form.
+        // A status that has waived the cost has no place in this form.
         let Pending {
             part,
             rule,
             holds,
-            legacy_key: None,
             is_waived: false,
         } = only
         else {
@@ -87,7 +86,6 @@ impl From<Single> for Lifecycle {
             },
             rule: single.rule,
             holds: single.holds,
-            legacy_key: None,
             is_waived: false,
         };
         Lifecycle {
@@ -116,7 +114,6 @@ mod tests {
             },
             rule: RuleIdx::MAX,
             holds: Holds::Reservation,
-            legacy_key: None,
             is_waived: false,
         };
         let slot = Slot {
@@ -143,10 +140,9 @@ mod tests {
 
     #[test]
     fn a_request_with_anything_more_has_no_compact_form() {
-        let additions: [fn(&mut Lifecycle); 6] = [
+        let additions: [fn(&mut Lifecycle); 5] = [
             |life| life.slots.push(life.slots[0]),
             |life| life.pending.push(life.pending[0]),
-            |life| life.pending[0].legacy_key = Some(Key::new(1, 2)),
             |life| life.pending[0].is_waived = true,
             |life| life.has_responded = true,
             |life| {

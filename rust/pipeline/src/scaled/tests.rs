@@ -29,10 +29,6 @@ impl Store for Member {
     fn counters(&self, _zone: u16) -> Option<&Table<RawMem>> {
         Some(&self.table)
     }
-
-    fn legacy_key(&self, _check: &Check) -> Option<Key> {
-        None
-    }
 }
 
 /// An outcome, as a client sees it.
@@ -59,7 +55,7 @@ impl Member {
     /// Every plan's bucket fills in one period.
     fn bucket() -> Member {
         let plan = GcraPlan::new(PARTS.into(), PERIOD_NS, PARTS, 2 * PERIOD_NS);
-        Member::new(Plan::Gcra(plan.with_lineage(Some(1))), 1)
+        Member::new(Plan::Gcra(plan.with_lineage(1)), 1)
     }
 
     fn window(unit: u32, buckets: u64) -> Member {

@@ -111,7 +111,7 @@ impl Buckets {
         let has_refunds = !self.refunds.is_empty();
         let own_row = own_row && !has_refunds;
         let announced = |key, at_ns| self.announced(m, rule, key, at_ns);
-        let tolerance = bucket.tolerance_ticks(m.node.has_legacy_peer());
+        let tolerance = bucket.tolerance_ticks();
         // A row that owes more than the outdated replay did not get its debt from that.
         let is_outdated = outdated_ticks.is_some_and(|ticks| {
             let level = m.table.merge_level(rule, key, 0, now_ns);

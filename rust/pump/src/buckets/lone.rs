@@ -82,8 +82,7 @@ impl Buckets {
         // Merging a debt of 0 changes nothing, and returns the row's debt.
         let debt = m.table.merge_level(rule, key, 0, now_ns)?.debt_ticks;
         let used = debt.div_ceil(1 << plan.tick_shift());
-        // The tolerance is tighter while a peer runs release 0.1 (a *legacy* peer).
-        let is_explained = debt.abs_diff(own) <= bucket.tolerance_ticks(m.node.has_legacy_peer());
+        let is_explained = debt.abs_diff(own) <= bucket.tolerance_ticks();
         // So small a debt is paid long before its slot expires, and needs no checkpoint to last.
         let is_small =
             debt <= plan.ticks(bucket.series.after_ns(4)) && used < u64::from(plan.burst() / 2);

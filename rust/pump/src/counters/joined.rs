@@ -193,12 +193,6 @@ impl<M: Mem> Counters for Joined<M> {
         }
     }
 
-    fn set_legacy_peers(&self, present: bool) {
-        for part in &self.parts {
-            part.table.set_legacy_peers(present);
-        }
-    }
-
     fn denied_keys(&self) -> Option<&Arc<DeniedKeys>> {
         // All tables of a member share one table of denied keys.
         self.parts.first()?.table.denied_keys()

@@ -23,15 +23,6 @@ use crate::buckets::Member;
 use crate::counters::Counters;
 use crate::limits;
 
-/// What has made a total rise.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Rise {
-    /// Hits at peers.
-    Remote,
-    /// This member's earlier hits, which a token bucket may have refilled long ago. spec: bkt-9
-    Base,
-}
-
 impl Pump {
     /// Raises a remote total in the table, less what a reset has forgiven. Returns `Absent` if the
     /// key has no row, and `Stale` if the row cannot hold the epoch.
@@ -47,7 +38,6 @@ impl Pump {
         key: Key,
         epoch: u64,
         total: u64,
-        rise: Rise,
     ) -> Publish {
         let Member { table, now, .. } = *m;
         let RulePlan {
@@ -59,14 +49,7 @@ impl Pump {
             return Publish::Unchanged;
         }
         let total = total.saturating_sub(m.node.forgiven(rule, key, epoch));
-        // This matters only for a token bucket that is replicated as totals, as in release 0.1. The
-        // table dates new hits at their arrival. Hits that may be old (*undated*) are dated at the
-        // start of their epoch instead, so that tokens which have refilled are not charged again.
-        let answer = if m.node.take_undated(rule, key, epoch) || rise == Rise::Base {
-            table.publish_undated(rule, key, epoch, total, now.cluster_ns)
-        } else {
-            table.publish_remote(rule, key, epoch, total, now.cluster_ns)
-        };
+        let answer = table.publish_remote(rule, key, epoch, total, now.cluster_ns);
         if answer == Publish::Stale && epoch > plan.epoch_of(now.cluster_ns) {
             if self.future_totals.keep(rule, epoch, key) {
                 self.stats.early_kept += 1;
@@ -176,7 +159,7 @@ impl Pump {
         self.buckets.saw_half_used |= total.saturating_mul(plan.live_epochs) >= plan.limit / 2;
         let base = u64::from(self.bases.get(rule, epoch, key));
         let total = total.saturating_add(base);
-        if self.raise(m, rule, key, epoch, total, Rise::Remote) == Publish::Absent {
+        if self.raise(m, rule, key, epoch, total) == Publish::Absent {
             self.claim(m, rule, key);
         }
     }

@@ -43,7 +43,6 @@ use gabion_node::{Input, Node};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::DirtyRow;
 
-use super::inward::Rise;
 use super::{Pump, in_runs};
 use crate::bases::RowChange;
 use crate::buckets::Member;
@@ -97,7 +96,7 @@ impl Pump {
     ) {
         let mut lone = Vec::new();
         rows.retain(|row| {
-            if !row.is_replayed() || !self.seen.has_visited(row) {
+            if !row.is_bucket() || !self.seen.has_visited(row) {
                 return true;
             }
             let used = self.buckets.lone_debt(m, row);
@@ -139,7 +138,7 @@ impl Pump {
     /// `known` is the count that the node already has. A *local* rule is not replicated, so its
     /// rows are only noted as visited. Epochs before `shared_from` are skipped: after this member
     /// has taken a new identity, peers have those hits under the old one. A token bucket that
-    /// `is_replayed` has a history instead of counts, and goes to `Buckets`.
+    /// `is_bucket` has a history instead of counts, and goes to `Buckets`.
     pub(super) fn absorb<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -161,7 +160,7 @@ impl Pump {
         // A superseded pump may have been kept from old rows in its first pass, so a row that is
         // new to it need not have started from zero. spec: pmp-17
         let claimed = is_new && !rule.has_copies && !m.table.is_superseded();
-        if row.is_replayed() {
+        if row.is_bucket() {
             let raised = self.buckets.absorb(m, row, claimed);
             // A replay can replicate the row's debt as a checkpoint, which must not happen to a
             // debt from before a clock step or a reset. A *checkpoint* is a lower bound on the debt
@@ -188,7 +187,7 @@ impl Pump {
                 base = self.rebase(m.node, row, epoch, known - count);
                 let remote = m.node.remote_total(row.rule, row.key, epoch);
                 let total = remote.saturating_add(u64::from(base));
-                self.raise(m, row.rule, row.key, epoch, total, Rise::Base);
+                self.raise(m, row.rule, row.key, epoch, total);
             }
             let own = base.saturating_add(count);
             if own > known {
@@ -211,8 +210,7 @@ impl Pump {
 
     /// Gives a newly seen row the node's remote totals for all epochs that it holds, in the turn
     /// that first finds it. If the row was `claimed` while this pump was running, the hits
-    /// announced for its key until then become its base. `Rise::Base` tells the table that those
-    /// hits may be old, so that a token bucket does not charge them as new.
+    /// announced for its key until then become its base.
     // defines: pmp-5
     fn adopt<T: Counters + ?Sized>(
         &mut self,
@@ -223,15 +221,15 @@ impl Pump {
         self.stats.rows_adopted += 1;
         for epoch in self.rules[usize::from(row.rule)].kept(m.now.cluster_ns) {
             let known = m.node.own_count(row.rule, row.key, epoch);
-            let (base, rise) = if claimed && known > 0 {
-                (self.rebase(m.node, row, epoch, known), Rise::Base)
+            let base = if claimed && known > 0 {
+                self.rebase(m.node, row, epoch, known)
             } else {
-                (self.bases.get(row.rule, epoch, row.key), Rise::Remote)
+                self.bases.get(row.rule, epoch, row.key)
             };
             let remote = m.node.remote_total(row.rule, row.key, epoch);
             let total = remote.saturating_add(u64::from(base));
             if total > 0 {
-                self.raise(m, row.rule, row.key, epoch, total, rise);
+                self.raise(m, row.rule, row.key, epoch, total);
             }
         }
     }
@@ -294,7 +292,7 @@ mod tests {
     // spec: pmp-17
     #[test]
     fn a_superseded_pump_announces_no_hits_of_a_bucket_when_it_reads_single_keys() {
-        let plan = GcraPlan::new(10, HOUR_NS, 100, 10 * HOUR_NS).with_lineage(Some(7));
+        let plan = GcraPlan::new(10, HOUR_NS, 100, 10 * HOUR_NS).with_lineage(7);
         let rules = [SubSpec {
             identity: CounterIdentity([1; 16]),
             plan: Plan::Gcra(plan),

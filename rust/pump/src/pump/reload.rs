@@ -196,12 +196,8 @@ fn keeps_local_counts(old: &RulePlan, new: &RulePlan) -> bool {
 }
 
 /// The rate, the ticks per hit and the slot width, which give the hits in a token bucket's slots
-/// their meaning. `None` unless the bucket has a `lineage`, which means that it is replicated as a
-/// history of such slots.
+/// their meaning. `None` for a window.
 fn slot_settings(rule: &RulePlan) -> Option<impl PartialEq + use<>> {
-    let plan = rule
-        .plan
-        .as_bucket()
-        .filter(|plan| plan.lineage().is_some())?;
+    let plan = rule.plan.as_bucket()?;
     Some((plan.rate(), plan.tick_shift(), plan.in_slots().epoch_ns()))
 }

@@ -8,8 +8,8 @@
 //! A row's local counts cannot fall, so a row that holds forgiven hits is freed and claimed again.
 //! The local hits that were passed (*announced*) to the node until then become the key's *bases*,
 //! which later counts are added to. A freed row reads as unused until it is rebuilt, so any other
-//! row is corrected in place. That is not done while a peer runs release 0.1, or while peers have
-//! *retired* this run of the member and it must rebuild all its rows.
+//! row is corrected in place. That is not done while peers have *retired* this run of the member
+//! and it must rebuild all its rows.
 //!
 //! A member that starts learns of earlier resets again. It applies them only once it has caught up
 //! with its peers, because it needs all counts to rebuild a row. The table can outlive a pump, as
@@ -28,7 +28,7 @@ use gabion_node::{Base, Node, Now, Slot};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::{DirtyRow, Publish};
 
-use super::inward::{Rise, net_total};
+use super::inward::net_total;
 use super::{Pump, RulePlan};
 use crate::buckets::{Buckets, Member};
 use crate::counters::Counters;
@@ -73,13 +73,6 @@ impl Pump {
         if self.resets.is_empty() {
             return;
         }
-        // With peers of release 0.1, a token bucket has a second (legacy) row, from which a request
-        // may copy debt back until it is gone. So keys are cleared both here and in `rebuild_row`.
-        if m.node.has_legacy_peer() {
-            for &(rule, key) in &self.resets {
-                m.table.clear_key(rule, key);
-            }
-        }
         // The number is the cluster time in milliseconds, so it can be compared with the time of a
         // reset. It rises even if the clock does not.
         let rebuild = (m.table.rebuilds() + 1).max(m.now.cluster_ns / MS);
@@ -105,13 +98,12 @@ impl Pump {
         key: Key,
         rebuild: u64,
     ) -> bool {
-        // A retired member must turn all local counts into remote ones, and a peer of release 0.1
-        // (*legacy*) means a second row that must go too. Both need the row to be freed.
-        let may_stay = !m.node.is_retired() && !m.node.has_legacy_peer();
-        let kept = if may_stay {
-            self.correct_row(m, rule, key)
-        } else {
+        // A retired member must turn all local counts into remote ones, which needs the row to be
+        // freed.
+        let kept = if m.node.is_retired() {
             None
+        } else {
+            self.correct_row(m, rule, key)
         };
         let stays = kept.is_some();
         let rows = kept.unwrap_or_default();
@@ -128,7 +120,7 @@ impl Pump {
         for epoch in self.rules[usize::from(rule)].kept(m.now.cluster_ns) {
             let holds_own = rows.iter().any(|row| {
                 let counts = &row.counts[..usize::from(row.n)];
-                !row.is_replayed() && counts.iter().any(|(counted, _)| *counted == epoch)
+                !row.is_bucket() && counts.iter().any(|(counted, _)| *counted == epoch)
             });
             let own = m.node.own_count(rule, key, epoch);
             // Announced hits that no remaining row holds become the base.
@@ -242,7 +234,7 @@ impl Pump {
                 self.bases.set(limiter, epoch, key, count);
                 let remote = m.node.remote_total(limiter, key, epoch);
                 let total = remote.saturating_add(count.into());
-                if self.raise(m, limiter, key, epoch, total, Rise::Base) == Publish::Absent {
+                if self.raise(m, limiter, key, epoch, total) == Publish::Absent {
                     self.claim(m, limiter, key);
                 }
             }
@@ -272,7 +264,7 @@ pub(super) fn export<T: Counters + ?Sized>(
     // they go into other slots of the bucket's history, so announcing them here too would double
     // them. The reload may come during the read, so this is checked after it. spec: pmp-17
     if m.table.is_superseded() {
-        rows.retain(|row| !row.is_replayed());
+        rows.retain(|row| !row.is_bucket());
     }
     (used, rows)
 }

@@ -20,7 +20,7 @@ fn rule(name: u8) -> SubSpec {
     rule.identity = CounterIdentity([name; 16]);
     if name % 2 == 1 {
         let plan = GcraPlan::new(1, HOUR, LIMIT, 1_024 * HOUR);
-        rule.plan = Plan::Gcra(plan.with_lineage(Some(name.into())));
+        rule.plan = Plan::Gcra(plan.with_lineage(name.into()));
     }
     rule
 }

@@ -7,7 +7,7 @@ use super::*;
 #[test]
 fn a_hit_that_a_peers_debt_has_hidden_is_still_added() {
     let mut rules = rules(10, HOUR, HOUR, 100);
-    rules[0].plan = Plan::Gcra(GcraPlan::new(1, HOUR, 10, 16 * HOUR).with_lineage(Some(7)));
+    rules[0].plan = Plan::Gcra(GcraPlan::new(1, HOUR, 10, 16 * HOUR).with_lineage(7));
     let mut pair = Pair::new(&rules);
     // The peer's hits then arrive while most of the local ones wait in their rows.
     let one_row = Tunables {

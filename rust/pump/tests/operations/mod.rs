@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use gabion_admit::{GcraPlan, Pacing, Plan};
-use gabion_pump::Counters as _;
 use gabion_rule::Pace;
 use gabion_table::{SubSpec, Table, carry};
 use gabion_wire::{Retirement, Tombstone};
@@ -118,90 +117,8 @@ fn hits_in_a_replaced_table_reach_its_successor_without_waiting_for_the_scrub() 
 fn bucket(hits_per_hour: u64) -> Vec<SubSpec> {
     let mut rules = rules(10_000, HOUR, HOUR, 100);
     let plan = GcraPlan::new(hits_per_hour, HOUR, 10_000, 16_384 * HOUR);
-    rules[0].plan = Plan::Gcra(plan.with_lineage(Some(7)));
+    rules[0].plan = Plan::Gcra(plan.with_lineage(7));
     rules
-}
-
-// spec: bkt-9
-#[test]
-fn the_first_local_hit_in_a_reclaimed_row_does_not_fold_old_remote_hits() {
-    let mut rules = rules(64, HOUR, HOUR, 100);
-    rules[0].plan = Plan::Gcra(GcraPlan::new(2, SECOND, 64, HOUR));
-    let mut pair = Pair::new(&rules);
-    assert!(pair.members[0].hit(1, 10));
-    pair.run(10 * SECOND);
-    pair.members[0].table.forget(0, key(1));
-    for _ in 0..2 {
-        assert!(pair.members[1].hit(1, 5));
-        pair.run(4 * SECOND);
-    }
-    assert!(pair.members[0].hit(1, 9));
-    pair.run(100 * MS);
-    assert_eq!(pair.members[0].used(1), 9);
-}
-
-// spec: bkt-9
-#[test]
-fn a_members_own_old_hits_are_not_folded_as_new_when_they_return() {
-    let mut rules = rules(64, HOUR, HOUR, 100);
-    rules[0].plan = Plan::Gcra(GcraPlan::new(2, SECOND, 64, HOUR));
-    let mut pair = Pair::new(&rules);
-    assert!(pair.members[0].hit(1, 10) && pair.members[1].hit(1, 2));
-    pair.run(10 * SECOND);
-    pair.members[0].table = Table::private(1 << 20, &rules).unwrap();
-    pair.members[0].new_leader(2);
-    assert!(pair.members[0].hit(1, 1));
-    pair.introduce();
-    for _ in 0..3_000 {
-        pair.step();
-        assert!(pair.members[0].used(1) <= 1);
-    }
-    assert_eq!(pair.members[0].own(1), 10);
-}
-
-// spec: bkt-9, pmp-16
-#[test]
-fn a_restored_base_is_not_charged_to_a_bucket_again() {
-    let mut rules = rules(64, HOUR, HOUR, 100);
-    rules[0].plan = Plan::Gcra(GcraPlan::new(2, SECOND, 64, HOUR));
-    for hits_in_new_row in [0, 1] {
-        let mut pair = Pair::new(&rules);
-        // The second member's reset forgives only its own hits, and the first rebuilds its row.
-        assert!(pair.members[1].hit(1, 2));
-        pair.run(SECOND);
-        let resetter = &mut pair.members[1];
-        let now = resetter.now();
-        resetter.node.reset_keys(&[(0, key(1))], now).unwrap();
-        assert!(pair.members[0].hit(1, 10));
-        pair.run(SECOND);
-        assert!(pair.members[1].hit(1, 3));
-        pair.run(10 * SECOND);
-        let member = &mut pair.members[0];
-        assert_eq!(member.used(1), 0);
-        let saved = member.node.file_tombstones();
-        let resets = member.node.tombstones_since(0);
-        let (mut counts, _) = member.node.export(0, 100);
-        // The refilled row is evicted while leaders change, and a request may claim a new one.
-        assert!(member.table.clear_key(0, key(1)));
-        assert!(hits_in_new_row == 0 || member.hit(1, hits_in_new_row));
-        member.new_leader(2);
-        let now = member.now();
-        member.node.set_restoring(true);
-        member.node.load_file_tombstones(&saved, now);
-        member.node.merge_tombstones(&resets);
-        // The pump runs during the load, and gives the row the peer's count first.
-        counts.sort_by_key(|count| count.origin.node == 1);
-        for count in counts {
-            member.node.restore(&[count], now);
-            member.turn();
-        }
-        member.node.set_restoring(false);
-        for _ in 0..100 {
-            member.turn();
-            assert_eq!(member.used(1), u64::from(hits_in_new_row));
-        }
-        assert_eq!(member.own(1), 10 + hits_in_new_row);
-    }
 }
 
 /// Resets key 1 after 30 hits, and then gives it 14.
@@ -295,7 +212,7 @@ fn a_new_leader_does_not_repeat_the_reset_of_a_local_key() {
 #[test]
 fn a_member_that_returns_to_its_retirement_and_a_reset_does_not_undo_the_reset() {
     let mut rules = rules(30, HOUR, HOUR, 100);
-    rules[0].plan = Plan::Gcra(GcraPlan::new(1, HOUR, 30, 32 * HOUR).with_lineage(Some(7)));
+    rules[0].plan = Plan::Gcra(GcraPlan::new(1, HOUR, 30, 32 * HOUR).with_lineage(7));
     let mut pair = Pair::new(&rules);
     assert!(pair.members[0].hit(1, 4) && pair.members[1].hit(1, 3));
     pair.run(SECOND);
@@ -316,7 +233,7 @@ fn a_member_that_returns_to_its_retirement_and_a_reset_does_not_undo_the_reset()
 fn hits_on_a_reset_key_while_leaders_change_are_all_counted_once() {
     let window = rules(1_000, HOUR, HOUR, 100);
     let mut bucket = window.clone();
-    bucket[0].plan = Plan::Gcra(GcraPlan::new(1, HOUR, 1_000, 1_024 * HOUR).with_lineage(Some(7)));
+    bucket[0].plan = Plan::Gcra(GcraPlan::new(1, HOUR, 1_000, 1_024 * HOUR).with_lineage(7));
     for rules in [window, bucket] {
         let mut pair = Pair::new(&rules);
         assert!(pair.members[0].hit(1, 30));

@@ -12,7 +12,7 @@ const BURST: u32 = 1_000;
 
 fn bucket() -> Vec<SubSpec> {
     let mut rules = rules(BURST, HOUR, HOUR, 100);
-    rules[0].plan = Plan::Gcra(GcraPlan::new(1, HOUR, BURST, 1_024 * HOUR).with_lineage(Some(7)));
+    rules[0].plan = Plan::Gcra(GcraPlan::new(1, HOUR, BURST, 1_024 * HOUR).with_lineage(7));
     rules
 }
 
@@ -158,7 +158,7 @@ fn hits_after_a_refund_add_to_a_debt_that_only_a_checkpoint_shows() {
     let mut pair = Pair::new(&bucket());
     let member = &pair.members[0];
     let shift = bucket()[0].plan.as_bucket().unwrap().tick_shift();
-    // As when a request meets the debt that members of release 0.1 have counted.
+    // A debt that no replicated hit explains.
     (member.table).merge_level(0, key(1), 600 << shift, member.at_ns);
     assert!(member.hit(1, 1));
     pair.run(SECOND);

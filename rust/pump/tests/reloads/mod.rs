@@ -18,7 +18,7 @@ fn bucket(per_second: u32) -> Vec<SubSpec> {
     let mut rules = rules(BURST, HOUR, HOUR, 100);
     let fill_ns = u64::from(BURST) * SECOND / u64::from(per_second);
     let plan = GcraPlan::new(per_second.into(), SECOND, BURST, fill_ns);
-    rules[0].plan = Plan::Gcra(plan.with_lineage(Some(7)));
+    rules[0].plan = Plan::Gcra(plan.with_lineage(7));
     rules
 }
 

@@ -151,7 +151,7 @@ impl<M: Mem> Table<M> {
             return;
         }
         if let Some(slot) = self.record_local(sub, bucket, row, recorded, now_ns) {
-            self.mark_reserved(sub, slot);
+            self.mark_reserved(slot);
         }
     }
 }

@@ -17,6 +17,7 @@ fn sub(name: u8, algorithm: Algorithm) -> SubSpec {
         plan: Plan::new(&algorithm),
         cardinality: None,
     }
+    .with_lineage(name.into())
 }
 
 fn window(name: u8, limit: u32, buckets: u64) -> SubSpec {

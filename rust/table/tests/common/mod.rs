@@ -52,6 +52,7 @@ pub fn sub(n: u8, plan: Plan) -> SubSpec {
         plan,
         cardinality: None,
     }
+    .with_lineage(n.into())
 }
 
 /// Key number `n`: 96 well-mixed bits, as a key hash gives.

@@ -8,7 +8,7 @@ use gabion_table::{Charge, Geometry, Table};
 
 #[test]
 fn the_fast_path_gives_the_verdicts_and_slots_of_the_general_one() {
-    let specs = [sub(1, bucket(30, SECOND_NS, 20)).replayed(Some(7))];
+    let specs = [sub(1, bucket(30, SECOND_NS, 20))];
     let tables = [1, 2].map(|count| (count, Table::private(1 << 16, &specs).unwrap()));
     let (mut seed, mut now_ns) = (1_u32, NOW_NS);
     let mut below = |n: u32| {
@@ -35,7 +35,7 @@ fn the_fast_path_gives_the_verdicts_and_slots_of_the_general_one() {
 #[test]
 fn a_replayed_bucket_shows_the_driver_exactly_what_it_admitted() {
     for (before, burst) in [(0, 3), (1, 3), (1, 9)] {
-        let spec = sub(1, bucket(1, 3_600 * SECOND_NS, burst)).replayed(Some(7));
+        let spec = sub(1, bucket(1, 3_600 * SECOND_NS, burst));
         let world = World::new("replayed bucket", &[spec], Geometry { ways: 1, sets: 1 });
         let world = world.before(|table| {
             assert!(table.merge_level(0, key(1), 1 << 10, NOW_NS).is_some());
@@ -71,7 +71,7 @@ fn a_replayed_bucket_shows_the_driver_exactly_what_it_admitted() {
 // spec: bud-7
 #[test]
 fn the_driver_never_undoes_a_refund() {
-    let spec = sub(1, bucket(1, 3_600 * SECOND_NS, 9)).replayed(Some(7));
+    let spec = sub(1, bucket(1, 3_600 * SECOND_NS, 9));
     let world = World::new("refund", &[spec], Geometry { ways: 4, sets: 1 });
     let world = world.before(|table| assert_eq!(charge_one(table, 0, key(1), 6, NOW_NS), ADMITTED));
     let (table, other) = (world.handle(), world.handle());

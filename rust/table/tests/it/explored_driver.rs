@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::common::{SECOND_NS, START_NS, bucket, fixed, key, strict, sub};
+use crate::common::{SECOND_NS, START_NS, fixed, key, strict, sub};
 use crate::explore::table::{ADMITTED, Found, World, charge_one, live_rows, use_up, with_fault};
 use crate::explore::{Program, View};
 use gabion_rule::Key;
@@ -258,42 +258,4 @@ fn remote_totals_only_rise() {
 #[test]
 fn planted_remote_lowers_is_found() {
     with_fault(Fault::RemoteLowers, || remote_world([5, 3], 1)).fails_with("shown");
-}
-
-/// Totals that two drivers publish for a token bucket's key, while workers reserve on it: each
-/// increase is charged once.
-fn folded_world(totals: [u64; 2], hits: usize) -> Found {
-    let plan = bucket(1, 3_600 * SECOND_NS, 20);
-    let (k, epoch) = (key(1), plan.epoch_of(NOW_NS));
-    let name = format!("token bucket, remote {totals:?} and {hits} hits");
-    let world = World::new(&name, &[sub(1, plan)], Geometry { ways: 1, sets: 1 });
-    // The row has lived since the epoch before, so that all totals of this one are increase;
-    // what it counted then has drained.
-    let then_ns = NOW_NS - plan.epoch_ns();
-    let world = world.after_hit(k, then_ns).after_hit(k, NOW_NS);
-    let world = publishers(world, epoch, totals, hits);
-    world.search(move |table, view| {
-        let used = table.read(0, k, NOW_NS).used;
-        let own = 1 + view.outcomes[2..]
-            .iter()
-            .map(|o| o.len() as u64)
-            .sum::<u64>();
-        let most = 1 + hits as u64 + totals[0].max(totals[1]);
-        if used > most || used < own {
-            return Err(format!(
-                "{used} shown, {own} own hits, at most {most} in all"
-            ));
-        }
-        if view.all_done() && used != most {
-            return Err(format!("{used} shown, though {most} were there"));
-        }
-        Ok(())
-    })
-}
-
-#[test]
-fn a_token_bucket_is_charged_each_increase_once() {
-    folded_world([5, 3], 1).holds();
-    folded_world([4, 4], 1).holds();
-    folded_world([2, 6], 2).holds();
 }

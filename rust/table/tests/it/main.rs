@@ -17,7 +17,6 @@ mod explored_rules;
 mod explored_slots;
 mod explorer;
 mod in_flight;
-mod layout_1;
 mod mixed_charges;
 mod oracle;
 mod oracle_rules;

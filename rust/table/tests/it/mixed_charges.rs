@@ -11,10 +11,10 @@ use gabion_table::{Charge, Geometry, Table};
 #[test]
 fn the_fast_path_gives_the_verdicts_and_rows_of_the_general_one() {
     let specs = [
-        sub(1, bucket(30, SECOND_NS, 20)).replayed(Some(7)),
+        sub(1, bucket(30, SECOND_NS, 20)),
         sub(2, fixed(OPEN_LIMIT)),
         sub(3, fixed(12)),
-        sub(4, bucket(5, SECOND_NS, 40)).replayed(Some(8)),
+        sub(4, bucket(5, SECOND_NS, 40)),
     ];
     let tables = [false, true].map(|general| (general, Table::private(1 << 17, &specs).unwrap()));
     let mut seed = 1_u32;
@@ -61,7 +61,7 @@ fn the_fast_path_gives_the_verdicts_and_rows_of_the_general_one() {
 fn a_lost_race_for_the_tighter_limit_charges_neither() {
     for (burst, limit, room) in [(2, 9, 1), (9, 2, 1), (9, 8, 2)] {
         let specs = [
-            sub(1, bucket(1, 3_600 * SECOND_NS, burst)).replayed(Some(7)),
+            sub(1, bucket(1, 3_600 * SECOND_NS, burst)),
             sub(2, fixed(OPEN_LIMIT)),
         ];
         let world = World::new("mixed", &specs, Geometry { ways: 2, sets: 2 }).before(|table| {

@@ -285,31 +285,3 @@ fn token_bucket(hits: u64, per_ns: u64, burst: u32, steps: &[(u64, u32, u64)]) -
     }
     Ok(())
 }
-
-/// A remote total counts in a token bucket, only once, and never denies longer than the slack.
-#[test]
-fn a_token_bucket_charges_the_increase_of_a_remote_total_once() {
-    let table = a_table(bucket(10, SECOND_NS, 20));
-    let now_ns = START_NS;
-    let Plan::Gcra(plan) = bucket(10, SECOND_NS, 20) else {
-        panic!("a token bucket")
-    };
-    let epoch = plan.split(now_ns).0;
-    assert!(crate::common::hit(&table, key(1), 1, now_ns));
-    let publish = |total| table.publish_remote(0, key(1), epoch, total, now_ns);
-    assert_eq!(publish(4), Publish::Published);
-    let used = table.read(0, key(1), now_ns).used;
-    assert!(
-        used <= 5,
-        "one own hit and at most four remote ones: {used}"
-    );
-    assert_eq!([4, 3].map(publish), [Publish::Unchanged; 2]);
-    assert_eq!(table.read(0, key(1), now_ns).used, used);
-    assert_eq!(publish(7), Publish::Published);
-    assert_eq!(table.read(0, key(1), now_ns).used, used + 3);
-    // A flood of remote hits is capped: after the slack and one hit's time, one hit passes.
-    assert_eq!(publish(100_000), Publish::Published);
-    assert!(!crate::common::hit(&table, key(1), 1, now_ns));
-    assert!(crate::common::hit(&table, key(1), 1, now_ns + 121_000_000));
-    assert!(!crate::common::hit(&table, key(1), 1, now_ns + 121_000_000));
-}

@@ -1,4 +1,4 @@
-//! Rows of replayed token buckets: debt, bursts, reloads and members of release 0.1.
+//! Rows of replayed token buckets: debt, bursts and reloads.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use gabion_table::{Charge, DirtyRow, RawMem, SubSpec, Table, carry};
 const HIT: u64 = 1_024;
 
 fn rules(seconds_per_hit: u64, burst: u32) -> [SubSpec; 1] {
-    [sub(1, bucket(1, seconds_per_hit * SECOND_NS, burst)).replayed(Some(7))]
+    [sub(1, bucket(1, seconds_per_hit * SECOND_NS, burst))]
 }
 
 fn table(rules: &[SubSpec]) -> Table<RawMem> {
@@ -86,74 +86,4 @@ fn a_dry_run_replicates_only_the_hits_that_fit() {
     }
     let slots: Vec<_> = drained(&table)[0].slots().collect();
     assert_eq!(slots, [(START_NS, 10)]);
-}
-
-#[test]
-fn counts_pass_both_ways_between_a_bucket_and_its_legacy_twin() {
-    let rules = rules(3_600, 10);
-    let (table, epoch) = (table(&rules), rules[0].plan.epoch_of(START_NS) + 1);
-    // At the start of an epoch, none of its hits can have refilled.
-    let now_ns = epoch * rules[0].plan.epoch_ns();
-    assert!(!table.needs_legacy_key(0));
-    table.set_legacy_peers(true);
-    table.publish_remote_or_claim(0, key(2), epoch, 6, now_ns);
-    for _ in 0..3 {
-        table.import_legacy(0, key(1), key(2), now_ns);
-        assert!(hit(&table, key(1), 1, now_ns));
-        table.export_legacy(0, key(2), 1, now_ns);
-    }
-    assert_eq!(admitted(&table, now_ns), 1);
-    let twin = drained(&table)
-        .into_iter()
-        .find(|row| !row.is_replayed())
-        .unwrap();
-    assert_eq!(
-        (twin.rule, twin.key, twin.counts[0]),
-        (0, key(2), (epoch, 3))
-    );
-}
-
-// spec: bkt-9
-#[test]
-fn a_legacy_debt_undoes_neither_a_local_refund_nor_a_peers() {
-    for is_local in [true, false] {
-        let rules = rules(3_600, 10);
-        let (table, plan) = (table(&rules), rules[0].plan);
-        let epoch = plan.epoch_of(START_NS) + 1;
-        let now_ns = epoch * plan.epoch_ns();
-        table.set_legacy_peers(true);
-        table.publish_remote_or_claim(0, key(2), epoch, 6, now_ns);
-        if is_local {
-            table.import_legacy(0, key(1), key(2), now_ns);
-            assert_eq!(table.refund(0, key(1), (2, 10), now_ns), 2);
-        } else {
-            let ticks = 2 << plan.as_bucket().unwrap().tick_shift();
-            table.merge_level(0, key(1).refunds(), ticks, now_ns);
-        }
-        table.import_legacy(0, key(1), key(2), now_ns);
-        assert_eq!(admitted(&table, now_ns), 6, "local: {is_local}");
-    }
-}
-
-// spec: bkt-9
-#[test]
-fn legacy_totals_that_arrive_by_catching_up_leave_no_more_debt_than_a_steady_client_has() {
-    for (seconds_per_hit, parts) in [(1, 1), (1, 3), (3_600, 1), (3_600, 4)] {
-        let rules = rules(seconds_per_hit, 120);
-        let (table, plan) = (table(&rules), rules[0].plan);
-        let epoch = plan.epoch_of(START_NS) + 1;
-        // 60 hits have refilled since the epoch began, so 72 leave at least 12.
-        let now_ns = epoch * plan.epoch_ns() + 60 * seconds_per_hit * SECOND_NS;
-        table.set_legacy_peers(true);
-        table.publish_remote_or_claim(0, key(2), epoch, 72 / parts, now_ns);
-        for part in 2..=parts {
-            table.publish_undated(0, key(2), epoch, 72 / parts * part, now_ns);
-        }
-        table.import_legacy(0, key(1), key(2), now_ns);
-        assert_eq!(
-            admitted(&table, now_ns),
-            108,
-            "{seconds_per_hit} s, {parts} parts"
-        );
-    }
 }

@@ -63,10 +63,6 @@ impl Store for Member {
     fn counters(&self, _zone: u16) -> Option<&SimTable> {
         Some(&self.table)
     }
-
-    fn legacy_key(&self, _check: &Check) -> Option<Key> {
-        None
-    }
 }
 
 /// An enforced check of the rule with this index in the member's table.

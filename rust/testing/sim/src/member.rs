@@ -177,7 +177,7 @@ pub fn sub_specs(config: &WorldConfig, index: usize) -> Vec<SubSpec> {
             plan: config.rules[rule].plan().paced(pacing(config, rule, index)),
             cardinality: config.rules[rule].cardinality,
         }
-        .replayed(Some(mix(identity_of(rule).short())))
+        .with_lineage(mix(identity_of(rule).short()))
     };
     rules_of(config, index).iter().map(spec).collect()
 }

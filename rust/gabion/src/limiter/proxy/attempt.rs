@@ -26,7 +26,7 @@ use gabion_pipeline::clients::Client;
 use gabion_pipeline::lifecycle::Estimate;
 use gabion_pipeline::run::Progress;
 use gabion_rule::attributes::Resolver;
-use gabion_rule::{Dropped, Key, RuleIdx};
+use gabion_rule::{Dropped, RuleIdx};
 use gabion_table::RawMem;
 use gabion_table::denied::DeniedKeys;
 use smallvec::SmallVec;
@@ -73,12 +73,6 @@ impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> Store for Values<'_, 'x, '_, 'r, R> {
     #[inline(always)]
     fn counters(&self, zone: u16) -> Option<&Counters> {
         self.policy.ruleset.counters(zone)
-    }
-
-    /// A check that needs its key from release 0.1 leaves the fast path, so this is never needed
-    /// here.
-    fn legacy_key(&self, _check: &Check) -> Option<Key> {
-        None
     }
 
     /// The request's client, if an operator has banned or exempted its network. The hits of the

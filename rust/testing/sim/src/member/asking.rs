@@ -174,10 +174,6 @@ impl Store for Adapter<'_> {
         Some(self.0)
     }
 
-    fn legacy_key(&self, _check: &Check) -> Option<Key> {
-        None
-    }
-
     fn slots(&self) -> Option<&dyn Slots> {
         Some(self.1.slots.as_deref()?)
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use gabion_pipeline::bans::{Ban, BanState};
 use gabion_pipeline::{Batch, Check, Cost, Store};
 use gabion_rule::denied::Scope;
-use gabion_rule::{Applies, Counted, Key, Mode};
+use gabion_rule::{Applies, Counted, Mode};
 use gabion_sim::World;
 use gabion_sim::config::{Fault, MS, SECOND, WorldConfig};
 use gabion_sim::differential::Trial;
@@ -30,10 +30,6 @@ impl Store for Banning<'_> {
 
     fn counters(&self, _: u16) -> Option<&Table<SimMem>> {
         Some(&self.0.table)
-    }
-
-    fn legacy_key(&self, _: &Check) -> Option<Key> {
-        None
     }
 
     fn ban(&self, _: &Check) -> Option<Ban> {
