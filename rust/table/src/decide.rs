@@ -480,7 +480,7 @@ impl Charge {
     }
 }
 
-/// Adds the hits of charges on the same counter to the first of them.
+/// Adds the hits and the peeks of charges on the same counter to the first charge.
 fn merge(charges: &mut [Charge]) {
     for i in 1..charges.len() {
         let (before, rest) = charges.split_at_mut(i);
@@ -491,6 +491,7 @@ fn merge(charges: &mut [Charge]) {
             .find(|earlier| earlier.merged.is_some() && earlier.is_like(charge));
         if let Some(first) = first {
             first.merged = first.merged.map(|sum| sum.saturating_add(hits));
+            first.peek = first.peek.saturating_add(charge.peek);
             first.overdraft = first.overdraft.or(charge.overdraft);
             charge.merged = None;
         }

@@ -57,6 +57,7 @@ cases! {
     failed_link_strands_slot,
     large_quota_freezes_list,
     last_period_is_gone,
+    late_charge_checks_batch_in_parts,
     late_cost_changes_plan,
     limit_conn_skips_overdraft,
     list_misses_address,
