@@ -23,6 +23,8 @@ use gabion_table::in_flight::Want;
 use super::queue::{Outcome, Queued, queue_of};
 use super::{Catalog as _, Host, quota};
 use crate::Batch;
+use crate::charge::counter_of;
+use crate::finding::hits_with;
 use crate::stats::Said;
 
 /// Prepares the decision of the dry runs that have a queue. Returns the last that would wait.
@@ -30,7 +32,8 @@ pub fn rehearse(batch: &mut Batch, host: &impl Host, now_ns: u64) -> Option<Queu
     let mut queued = None;
     for position in 0..batch.checks.len() {
         let check = &batch.checks[position];
-        if !check.is_dry_run() {
+        // A seated check shares its counter with an earlier check, which has taken both slots.
+        if !check.is_dry_run() || check.is_seated {
             continue;
         }
         let Some(queue) = queue_of(check, host) else {
@@ -53,17 +56,23 @@ pub fn rehearse(batch: &mut Batch, host: &impl Host, now_ns: u64) -> Option<Queu
 }
 
 /// Gives a check that would wait for a slot one beyond the limit, and returns whether it would
-/// wait. The check is then *seated*, so the decision neither takes another slot nor denies it.
+/// wait. The check is then *seated*, so the decision neither takes another slot nor denies it. The
+/// descriptors of a call that have the same key wait together, as in an enforced queue.
 fn take_slot(batch: &mut Batch, position: usize, queue: Queue, host: &impl Host) -> bool {
     let Some(table) = host.slots() else {
         return false;
     };
-    let check = &mut batch.checks[position];
+    let mut check = batch.checks[position];
+    check.hits = hits_with(&batch.checks, &check);
+    // No release can make room for more slots than the limit.
+    if check.hits > check.full_limit {
+        return false;
+    }
     let in_use = table.read(check.slot_id(host));
-    let excess = (in_use.own + in_use.remote + 1).saturating_sub(check.full_limit);
+    let excess = (in_use.own + in_use.remote + check.hits).saturating_sub(check.full_limit);
     // This request's position in its member's queue, which holds only that member's requests. It is
     // 0 if a slot is free.
-    let ahead = excess.min(in_use.own + 1);
+    let ahead = excess.div_ceil(check.hits.max(1)).min(in_use.own + 1);
     if !(1..=queue.size.into()).contains(&ahead) {
         return false;
     }
@@ -76,7 +85,9 @@ fn take_slot(batch: &mut Batch, position: usize, queue: Queue, host: &impl Host)
         return false;
     };
     batch.slots.push(slot);
-    check.is_seated = true;
+    for other in &mut batch.checks {
+        other.is_seated |= counter_of(other) == counter_of(&check);
+    }
     true
 }
 
@@ -96,7 +107,7 @@ fn take_quota(
         return false;
     };
     let reading = found.charge.verdict.reading;
-    let hits = found.check.hits.max(1);
+    let hits = hits_with(&batch.checks, found.check).max(1);
     let excess = reading
         .used
         .saturating_add(hits)
