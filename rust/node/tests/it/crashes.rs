@@ -8,21 +8,8 @@ use crate::net::{Net, SECOND, config, hour};
 
 fn cluster() -> Net {
     let mut net = Net::mesh(1, 3, &[hour()]);
-    run(&mut net, 3);
+    net.drive(3);
     net
-}
-
-/// Runs the members as their drivers do.
-fn run(net: &mut Net, seconds: u64) {
-    for _ in 0..seconds {
-        for member in 0..net.members.len() {
-            if net.members[member].alive {
-                net.members[member].node.review_crashes();
-                net.drain(member);
-            }
-        }
-        net.run(SECOND);
-    }
 }
 
 fn now_s(net: &Net) -> u64 {
@@ -52,7 +39,7 @@ fn a_crash_is_noted_whether_or_not_the_member_restarts_at_once() {
         if is_restarted {
             net.restart(0, config(10, 2_000, &[hour()]));
         }
-        run(&mut net, 30);
+        net.drive(30);
         for member in usize::from(!is_restarted)..3 {
             assert_one_crash_around(&net, member, crashed_s);
         }
@@ -64,7 +51,7 @@ fn a_member_that_leaves_has_not_crashed() {
     let mut net = cluster();
     net.handle(0, Input::Leave);
     net.restart(0, config(10, 2_000, &[hour()]));
-    run(&mut net, 30);
+    net.drive(30);
     assert!((0..3).all(|member| crashes(&net, member).is_empty()));
 }
 
@@ -73,15 +60,15 @@ fn a_partition_is_withdrawn_when_it_heals_and_a_later_crash_is_not() {
     let mut net = cluster();
     let cut_s = now_s(&net);
     net.cut = [(0, 1), (1, 0), (0, 2), (2, 0)].into();
-    run(&mut net, 30);
+    net.drive(30);
     assert_one_crash_around(&net, 1, cut_s);
     net.cut.clear();
-    run(&mut net, 30);
+    net.drive(30);
     assert!((0..3).all(|member| crashes(&net, member).is_empty()));
 
     let crashed_s = now_s(&net);
     net.members[0].alive = false;
-    run(&mut net, 30);
+    net.drive(30);
     assert_one_crash_around(&net, 2, crashed_s);
 }
 
@@ -90,9 +77,9 @@ fn a_run_that_saved_everything_while_cut_off_has_lost_nothing() {
     let mut net = cluster();
     let incarnation = net.members[0].node.origin().incarnation;
     net.members[0].alive = false;
-    run(&mut net, 30);
+    net.drive(30);
     net.restart(0, config(10, 2_000, &[hour()]));
     net.members[0].node.note_saved_run(incarnation);
-    run(&mut net, 30);
+    net.drive(30);
     assert!((0..3).all(|member| crashes(&net, member).is_empty()));
 }

@@ -12,19 +12,6 @@ fn cluster(seed: u64) -> Net {
     net
 }
 
-/// Runs the members as their drivers do.
-fn run(net: &mut Net, seconds: u64) {
-    for _ in 0..seconds {
-        for member in 0..net.members.len() {
-            if net.members[member].alive {
-                net.members[member].node.share_stops();
-                net.drain(member);
-            }
-        }
-        net.run(SECOND);
-    }
-}
-
 fn leave(net: &mut Net, member: usize) {
     net.drain(member);
     until(net, |net| net.members[member].node.has_handed_over());
@@ -57,10 +44,10 @@ fn a_stop_outlasts_its_register_and_every_member_that_saw_it() {
     let mut net = cluster(1);
     stop(&mut net, 0);
     for member in [1, 2] {
-        run(&mut net, 700);
+        net.drive(700);
         net.restart(member, config(10 + member as u64, 2_000, &[hour()]));
     }
-    run(&mut net, 5);
+    net.drive(5);
     assert_eq!([1, 2].map(|member| standing(&net, member)), [Stopped; 2]);
 }
 
@@ -111,7 +98,7 @@ fn a_crash_a_reload_and_a_failed_hand_over_are_no_stop() {
     for (case, end) in ends.into_iter().enumerate() {
         let mut net = cluster(2);
         end(&mut net);
-        run(&mut net, 10);
+        net.drive(10);
         let standings = [1, 2].map(|member| standing(&net, member));
         assert_eq!(standings, [Unreachable; 2], "case {case}");
     }
@@ -122,16 +109,16 @@ fn one_hello_to_one_member_ends_a_stop_for_all() {
     for secret in [None, keys(&format!("1:{}", "ab".repeat(32)))] {
         let mut net = cluster(3);
         stop(&mut net, 0);
-        run(&mut net, 5);
+        net.drive(5);
         isolate_first(&mut net);
         net.cut.remove(&(0, 1));
         let mut returned = config(1, 2_000, &[hour()]);
         returned.keys = secret;
         net.restart(0, returned);
-        run(&mut net, 2);
+        net.drive(2);
         net.members[0].alive = false;
         for seconds in [1, 700] {
-            run(&mut net, seconds);
+            net.drive(seconds);
             assert_eq!(
                 [1, 2].map(|member| standing(&net, member)),
                 [Unreachable; 2]
@@ -144,12 +131,12 @@ fn one_hello_to_one_member_ends_a_stop_for_all() {
 fn a_member_that_returns_and_crashes_is_missed() {
     let mut net = cluster(4);
     stop(&mut net, 0);
-    run(&mut net, 5);
+    net.drive(5);
     net.restart(0, config(1, 2_000, &[hour()]));
-    run(&mut net, 5);
+    net.drive(5);
     assert_eq!(standing(&net, 1), Current);
     net.members[0].alive = false;
-    run(&mut net, 10);
+    net.drive(10);
     assert_eq!(standing(&net, 1), Unreachable);
 }
 
@@ -157,9 +144,9 @@ fn a_member_that_returns_and_crashes_is_missed() {
 fn an_address_that_is_listed_anew_is_missed() {
     let mut net = cluster(5);
     stop(&mut net, 0);
-    run(&mut net, 5);
+    net.drive(5);
     net.handle(1, Input::Peers(&[addr(2)]));
     net.handle(1, Input::Peers(&[addr(0), addr(2)]));
-    run(&mut net, 2);
+    net.drive(2);
     assert_eq!(standing(&net, 1), Unreachable);
 }

@@ -222,6 +222,20 @@ impl Net {
         }
     }
 
+    /// Runs the members, with the steps that their drivers take once a second.
+    pub(crate) fn drive(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            for member in 0..self.members.len() {
+                if self.members[member].alive {
+                    self.members[member].node.review_crashes();
+                    self.members[member].node.share_stops();
+                    self.drain(member);
+                }
+            }
+            self.run(SECOND);
+        }
+    }
+
     /// Sends what member `i` has to send, and takes its effects.
     pub(crate) fn drain(&mut self, i: usize) {
         let now = self.clock(i);
