@@ -84,7 +84,7 @@ pub fn question(admin: &impl Admin, request: &Request) -> Option<Asked> {
 }
 
 /// Answers a request that changes nothing. The time it takes grows with the number of rules. It
-/// asks no peers, so the busiest keys are those of this member. Keys are given by id, as to a
+/// asks no peers, so it lists the busiest keys of this member alone. Keys are given by id, as to a
 /// reader without the token.
 pub fn read(admin: &impl Admin, request: &Request) -> Response {
     read_surveyed(admin, request, &Survey::default(), Reader::Anonymous)

@@ -21,7 +21,7 @@ pub const SHORTEST_NS: u64 = 2 * SECOND_NS;
 /// One day.
 pub const DAY_NS: u64 = 86_400 * SECOND_NS;
 
-/// A key with at most this many hits is hardly used, like those that a flood invents.
+/// A key with at most this many hits is hardly used, like the keys that a flood invents.
 pub const FEW_HITS: u64 = 2;
 
 /// The periods of one fixed window. They are numbered from 1970, like the window's *epochs*, which

@@ -320,8 +320,8 @@ fn mask_entries(text: &mut String, given: &query::Descriptor) {
     }
 }
 
-/// Masks the values that a reason quotes, except those that the reader has sent and that are no
-/// credentials.
+/// Masks the values that a reason quotes. A value that the reader has sent stays readable, unless
+/// it is a credential.
 fn masked_quotes(why: &str, given: &query::Descriptor) -> String {
     let mut why = why.to_owned();
     for (name, value) in given {
