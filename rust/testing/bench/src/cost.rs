@@ -9,8 +9,8 @@ use crate::served::envoy;
 const TOLERANCE: f64 = 1.05;
 
 /// A figure's name, its instructions and its misses. A change that lowers a count updates its
-/// record, and `docs/performance.md`. Keys return only with a gossip thread, which shares the
-/// simulated caches and follows the clock, so those figures have no record of misses.
+/// record, and `docs/performance.md`. The gossip thread shares the simulated caches, and is busy
+/// while keys return, so those figures have no record of misses.
 type Record = (&'static str, f64, Option<f64>);
 
 const OF_ENVOY: [Record; 3] = [
@@ -27,7 +27,9 @@ const OF_NGINX: [Record; 5] = [
         4_980.0,
         None,
     ),
-    ("added by gabion_limit_req", 1_320.0, Some(225.0)),
+    // The state file needs a thread, and in a process with threads glibc's `malloc`, `recv` and
+    // `writev` take about 145 more instructions for each request. The site pays that for its list.
+    ("added by gabion_limit_req", 1_490.0, Some(235.0)),
     ("added by gabion_limit_req, keys returned", 1_420.0, None),
 ];
 
