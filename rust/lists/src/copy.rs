@@ -32,6 +32,7 @@ use gabion_table::map_file;
 use serde::{Deserialize, Serialize};
 
 use super::directory::{Directory, Lock, SharedFile, absolute, hash};
+use super::migration;
 
 /// How long the files of a lookup's earlier settings are kept, for workers that still have those.
 const SUPERSEDED_AGE: Duration = Duration::from_secs(3_600);
@@ -81,9 +82,8 @@ pub(super) struct Found {
     pub(super) is_own: bool,
 }
 
-/// The name of a lookup's files in release 0.3, so that their entries can be used after an upgrade.
-/// `has_networks` says whether the keys are networks rather than texts.
-fn legacy_name(Followed { list, source, .. }: Followed<'_>) -> u64 {
+/// A hash of a lookup's source, its setting `column`, and the kind of its keys.
+pub(super) fn source_hash(Followed { list, source, .. }: Followed<'_>) -> u64 {
     let (url, path) = match &source.location {
         Location::File(path) => ("", Some(&**path)),
         Location::Url(remote) => (&*remote.url, remote.token_file.as_deref()),
@@ -105,7 +105,7 @@ fn legacy_name(Followed { list, source, .. }: Followed<'_>) -> u64 {
 pub(super) fn reading_of(lookup: Followed<'_>) -> u64 {
     let source = lookup.source;
     hash([
-        &legacy_name(lookup).to_le_bytes()[..],
+        &source_hash(lookup).to_le_bytes()[..],
         source.column.as_deref().unwrap_or(lookup.name).as_bytes(),
         source
             .key_column
@@ -159,8 +159,7 @@ pub(super) struct Store {
     name: String,
     /// `-READING-`, which is in the names of all files with the same entries.
     reading: String,
-    /// The name of the files in release 0.3.
-    legacy: String,
+    stem_of_0_3: String,
     /// The name of this store's files, without their extension.
     stem: String,
     copy: SharedFile,
@@ -178,7 +177,7 @@ impl Store {
         Store {
             copy: directory.file(&stem, "list"),
             record: directory.file(&stem, "json"),
-            legacy: format!("{:016x}", legacy_name(lookup)),
+            stem_of_0_3: migration::stem_of_0_3(lookup),
             directory,
             name,
             reading,
@@ -229,7 +228,7 @@ impl Store {
         // Each candidate comes with whether it is this lookup's, and so needs no check.
         let mut all = Vec::from_iter(own.map(|found| (found, true)));
         for stem in self.directory.stems() {
-            let is_ours = stem.starts_with(&self.name) || stem == self.legacy;
+            let is_ours = stem.starts_with(&self.name) || stem == self.stem_of_0_3;
             if stem != self.stem && (is_ours || stem.contains(&self.reading)) {
                 all.extend(self.open_other(&stem).map(|found| (found, is_ours)));
             }

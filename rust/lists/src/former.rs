@@ -17,11 +17,10 @@ use std::sync::Arc;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use gabion_observe::billing::{Departure, Entry, Names, Tracked};
 use gabion_rule::RuleTable;
-use gabion_rule::attributes::Attribute;
-use gabion_rule::lists::{Followed, Snapshot, list_of};
+use gabion_rule::lists::{Followed, Snapshot};
 use serde::{Deserialize, Serialize};
 
-use super::copy::{name_in_policy, name_of};
+use super::copy::name_of;
 use super::directory::{Directory, Lock};
 
 /// One former entry: its key and its value in Base64, the time in seconds at which it left, and the
@@ -63,16 +62,13 @@ impl FormerFile {
         Some(Self::loaded(tracked, names, directory, name_of(lookup)))
     }
 
-    /// Loads the file that nginx of release 0.4 has kept for a lookup whose `values` are written in
-    /// the policy. That file is only read.
-    pub(super) fn import(rules: &RuleTable, lookup: &Attribute, names: &Arc<Names>) -> Option<()> {
-        let name = name_in_policy(lookup).filter(|_| list_of(lookup).is_none())?;
-        let tracked = Tracked::of(rules, lookup)?;
-        Self::loaded(tracked, names, Directory::new(None), name);
-        Some(())
-    }
-
-    fn loaded(tracked: Tracked, names: &Arc<Names>, directory: Directory, name: u64) -> Self {
+    /// Loads the file with this name into `names`.
+    pub(super) fn loaded(
+        tracked: Tracked,
+        names: &Arc<Names>,
+        directory: Directory,
+        name: u64,
+    ) -> Self {
         let file = FormerFile {
             tracked,
             names: Arc::clone(names),

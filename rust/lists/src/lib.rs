@@ -27,6 +27,7 @@ mod former;
 mod handoff;
 mod inheritance;
 mod log;
+mod migration;
 mod once;
 mod reader;
 mod report;
@@ -52,7 +53,6 @@ use serde_json_path::JsonPath;
 use feed::Feed;
 use follower::Follower;
 pub use follower::GRACE;
-use former::FormerFile;
 pub use handoff::{Handback, Handoff};
 pub use inheritance::inherit;
 pub use log::WITHOUT_COPY;
@@ -158,14 +158,10 @@ impl Followers {
                 ),
             }
         }
-        // After an upgrade, takes over what release 0.4 has saved about the customers who left
-        // lookups that are written in the policy.
         if occasion == Occasion::Start
             && let Some(events) = events
         {
-            for attribute in rules.attributes().attributes().iter() {
-                FormerFile::import(rules, attribute, events.names());
-            }
+            migration::import_former_entries(rules, events.names());
         }
         drop(settled);
         let _ = all_settled.recv_timeout(patience);
