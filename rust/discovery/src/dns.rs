@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::error::{DiscoveryError, Report};
+use crate::error::Report;
 use crate::listed::{PeerList, Source};
 use crate::resolve::{ERROR_KINDS, Resolve, Resolver};
 use crate::{Directory, Health, PeerAddress, PeerDiscovery, PeerStream, constant};
@@ -38,30 +38,6 @@ impl DnsPeers {
                 ..Source::new(Health::new("dns", &ERROR_KINDS))
             },
         }
-    }
-
-    /// Parses `name:port`.
-    ///
-    /// # Errors
-    /// [`DiscoveryError::NoName`] if the text is malformed or the port is 0.
-    pub fn parse(text: &str) -> Result<Self, DiscoveryError> {
-        let no_name = || DiscoveryError::NoName {
-            text: text.chars().take(64).collect(),
-        };
-        let (name, port) = text.rsplit_once(':').ok_or_else(no_name)?;
-        let port = port
-            .parse()
-            .ok()
-            .filter(|port| *port != 0)
-            .ok_or_else(no_name)?;
-        let plain = name
-            .bytes()
-            .all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b));
-        // A DNS name has at most 253 bytes, and may end in a dot.
-        if name.is_empty() || name.len() > 254 || !plain {
-            return Err(no_name());
-        }
-        Ok(DnsPeers::new(name, port))
     }
 
     /// Queries these name servers instead of the system's.

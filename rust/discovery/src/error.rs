@@ -56,12 +56,6 @@ pub enum DiscoveryError {
         /// The file.
         path: PathBuf,
     },
-    /// The text is not of the form `name:port`.
-    #[error("{text:?} is not a host name with a port; write gabion.example:7946")]
-    NoName {
-        /// The text.
-        text: String,
-    },
     /// A name could not be resolved, or only in part.
     #[error("name {name}: {why}; keeping the last peers and retrying")]
     Resolve {
@@ -182,9 +176,7 @@ impl DiscoveryError {
             DiscoveryError::File { .. } => "file",
             DiscoveryError::Line { .. } => "line",
             DiscoveryError::NotText { .. } => "not_text",
-            DiscoveryError::NoName { .. }
-            | DiscoveryError::NotAName { .. }
-            | DiscoveryError::Watched { .. } => "name",
+            DiscoveryError::NotAName { .. } | DiscoveryError::Watched { .. } => "name",
             DiscoveryError::Resolve { .. } => "resolve",
             DiscoveryError::NoAddress { .. } => "no_address",
             DiscoveryError::Access { .. } => "access",

@@ -5,7 +5,7 @@
 //!
 //! Every source implements [`PeerDiscovery`]. The built-in sources never end, and keep their last
 //! good peer set while lookups fail. Addresses are in canonical form, so that equal addresses
-//! compare equal, and [`WithoutSelf`] removes this member's own. Sources do not contact peers;
+//! compare equal, and [`SelfAddress`] recognises this member's own. Sources do not contact peers;
 //! `gabion-node` decides which are alive.
 //!
 //! The `kubernetes` feature adds the EndpointSlice watcher.
@@ -24,7 +24,6 @@ mod directory;
 mod dns;
 mod error;
 mod file;
-mod fixed;
 mod health;
 #[cfg(feature = "kubernetes")]
 pub mod kubernetes;
@@ -39,13 +38,12 @@ pub use directory::Directory;
 pub use dns::DnsPeers;
 pub use error::{DiscoveryError, Report};
 pub use file::FilePeers;
-pub use fixed::StaticPeers;
 pub use health::{Health, HealthView};
 #[cfg(feature = "kubernetes")]
 pub use kubernetes::KubernetesPeers;
 pub use listed::ListedPeers;
 pub use merged::MergedPeers;
-pub use own::{SelfAddress, WithoutSelf};
+pub use own::SelfAddress;
 pub use resolve::Resolver;
 
 /// The gossip addresses of all peers, sorted and without duplicates.
@@ -58,8 +56,8 @@ pub type PeerStream = Pin<Box<dyn Stream<Item = PeerSet> + Send>>;
 ///
 /// The stream yields the first set as soon as it is known and another whenever the peers change. It
 /// is polled inside a tokio runtime. Until its first item, the member has no peers and enforces
-/// limits locally. Sets may include the member itself: see [`WithoutSelf`]. If the stream ends, its
-/// last set is kept.
+/// limits locally. Sets may include the member itself: the gossip thread leaves it out. If the
+/// stream ends, its last set is kept.
 pub trait PeerDiscovery: Send {
     /// Starts discovery.
     fn peers(self: Box<Self>) -> PeerStream;

@@ -1,18 +1,15 @@
-//! Removes this member's own addresses from a peer set.
+//! Recognises this member's own addresses in a peer set.
 //!
 //! Discovery usually lists every member of the cluster, including the one that asks, and a member
 //! must not gossip with itself.
 //!
-//! Only addresses that certainly belong to this member are removed. A false positive would cut off
+//! Only addresses that certainly belong to this member count. A false positive would cut off
 //! a peer, while a false negative is cheap, because `gabion-node` drops frames with its own node
 //! id.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::task::{Poll, ready};
 
-use futures_util::stream;
-
-use crate::{Directory, Health, PeerDiscovery, PeerSet, PeerStream, canonical, usable};
+use crate::canonical;
 
 /// The addresses under which peers reach this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,55 +60,8 @@ fn source_for(addr: SocketAddr) -> std::io::Result<SocketAddr> {
     socket.local_addr()
 }
 
-/// Wraps a source, normalizing its addresses and removing unusable ones and this member's own.
-pub struct WithoutSelf<D> {
-    source: D,
-    me: SelfAddress,
-}
-
-impl<D: PeerDiscovery> WithoutSelf<D> {
-    /// Removes `me` from the sets of `source`.
-    pub fn new(source: D, me: SelfAddress) -> Self {
-        WithoutSelf { source, me }
-    }
-}
-
-impl<D: PeerDiscovery + 'static> PeerDiscovery for WithoutSelf<D> {
-    fn peers(self: Box<Self>) -> PeerStream {
-        let WithoutSelf { source, me } = *self;
-        let mut last: Option<PeerSet> = None;
-        let mut sets = Box::new(source).peers();
-        Box::pin(stream::poll_fn(move |cx| {
-            loop {
-                let Some(set) = ready!(sets.as_mut().poll_next(cx)) else {
-                    return Poll::Ready(None);
-                };
-                let others: PeerSet = set
-                    .into_iter()
-                    .map(canonical)
-                    .filter(|addr| usable(addr) && !me.is_self(*addr))
-                    .collect();
-                if last.as_ref() != Some(&others) {
-                    last = Some(others.clone());
-                    return Poll::Ready(Some(others));
-                }
-            }
-        }))
-    }
-
-    fn health(&self) -> Vec<Health> {
-        self.source.health()
-    }
-
-    fn directories(&self) -> Vec<Directory> {
-        self.source.directories()
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use futures_util::StreamExt;
-
     use super::*;
 
     fn addr(text: &str) -> SocketAddr {
@@ -146,32 +96,6 @@ mod tests {
             assert!(!me.is_self(addr("127.0.0.1:7947")), "{bind}");
             // A documentation address (RFC 5737) is never local.
             assert!(!me.is_self(addr("198.51.100.77:7946")), "{bind}");
-        }
-    }
-
-    #[tokio::test]
-    async fn self_repetitions_and_unusable_addresses_are_left_out() {
-        let list = [
-            "10.0.0.1:1",
-            "[::ffff:10.0.0.1]:1",
-            "10.0.0.2:1",
-            "10.0.0.3:0",
-            "0.0.0.0:1",
-            "224.0.0.1:1",
-            "255.255.255.255:1",
-        ];
-        let source = Raw(list.map(addr).into_iter().collect());
-        let me = SelfAddress::new(addr("10.0.0.2:1"), None);
-        let mut sets = Box::new(WithoutSelf::new(source, me)).peers();
-        assert_eq!(sets.next().await, Some(PeerSet::from([addr("10.0.0.1:1")])));
-    }
-
-    /// A source that yields its set unfiltered.
-    struct Raw(PeerSet);
-
-    impl PeerDiscovery for Raw {
-        fn peers(self: Box<Self>) -> PeerStream {
-            Box::pin(futures_util::stream::iter([self.0]))
         }
     }
 }

@@ -238,32 +238,6 @@ async fn an_address_in_place_of_a_name_is_that_address() {
     );
 }
 
-#[test]
-fn texts_are_names_with_a_port_or_refused() {
-    for good in [
-        "gabion.default.svc:7946",
-        "gabion.:1",
-        "a-b_c:65535",
-        "10.0.0.1:1",
-    ] {
-        assert!(DnsPeers::parse(good).is_ok(), "{good}");
-    }
-    let long = format!("{}:1", "a".repeat(255));
-    for bad in [
-        "",
-        "name",
-        "name:",
-        ":7946",
-        "name:0",
-        "name:65536",
-        "na me:1",
-        "n/a:1",
-        &long,
-    ] {
-        assert!(DnsPeers::parse(bad).is_err(), "{bad}");
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_refresh_ends_the_time_to_live_early_but_not_within_two_seconds() {
     let mut run = run([v4(&["10.0.0.1"], 600), v4(&["10.0.0.2"], 600)]);

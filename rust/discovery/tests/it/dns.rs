@@ -197,7 +197,7 @@ fn watch(server: &Server) -> (PeerStream, Arc<Mutex<Vec<String>>>) {
     let sink = reports.clone();
     let report: Report =
         Arc::new(move |error| sink.lock().expect("the list").push(error.to_string()));
-    let peers = DnsPeers::parse("peers.gabion.test.:7946").expect("a name");
+    let peers = DnsPeers::new("peers.gabion.test.", 7946);
     (
         Box::new(peers.asking(vec![server.addr]).reporting(report)).peers(),
         reports,

@@ -1,14 +1,11 @@
 //! A custom source needs only the trait's one method to compose with the built-in sources.
 
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures_core::Stream;
 use futures_util::StreamExt;
-use gabion_discovery::{
-    MergedPeers, PeerDiscovery, PeerSet, PeerStream, SelfAddress, StaticPeers, WithoutSelf,
-};
+use gabion_discovery::{ListedPeers, MergedPeers, PeerAddress, PeerDiscovery, PeerSet, PeerStream};
 use tokio::sync::mpsc;
 
 /// Peers announced through a channel.
@@ -40,35 +37,24 @@ fn set(addresses: &[&str]) -> PeerSet {
         .collect()
 }
 
-fn me(addr: &str) -> SelfAddress {
-    SelfAddress::new(addr.parse::<SocketAddr>().expect("an address"), None)
-}
-
 #[tokio::test]
-async fn a_custom_source_drives_the_peers() {
-    let (announce, sets) = mpsc::unbounded_channel();
-    let source: Box<dyn PeerDiscovery> = Box::new(Announced { sets });
-    let mut peers = Box::new(WithoutSelf::new(source, me("10.0.0.1:1"))).peers();
-    announce
-        .send(set(&["10.0.0.1:1", "10.0.0.2:1"]))
-        .expect("announced");
-    assert_eq!(peers.next().await, Some(set(&["10.0.0.2:1"])));
-    // Only this member's own address changed, so no set is yielded.
-    announce.send(set(&["10.0.0.2:1"])).expect("announced");
-    announce.send(set(&["10.0.0.3:1"])).expect("announced");
-    assert_eq!(peers.next().await, Some(set(&["10.0.0.3:1"])));
-    drop(announce);
-    assert_eq!(
-        peers.next().await,
-        None,
-        "the end of the source is passed on"
-    );
+async fn a_fixed_list_loses_repetitions_and_unusable_addresses() {
+    let list = set(&[
+        "10.0.0.1:1",
+        "[::ffff:10.0.0.1]:1",
+        "10.0.0.3:0",
+        "0.0.0.0:1",
+        "224.0.0.1:1",
+        "255.255.255.255:1",
+    ]);
+    let mut peers = Box::new(ListedPeers::new(list.into_iter().map(PeerAddress::from))).peers();
+    assert_eq!(peers.next().await, Some(set(&["10.0.0.1:1"])));
 }
 
 #[tokio::test]
 async fn a_merged_stream_outlives_a_custom_source() {
     let (announce, sets) = mpsc::unbounded_channel();
-    let fixed = StaticPeers::new(set(&["10.0.0.9:1"]));
+    let fixed = ListedPeers::new([PeerAddress::new("10.0.0.9", 1)]);
     let all = MergedPeers::new(vec![Box::new(fixed), Box::new(Announced { sets })]);
     let mut peers = Box::new(all).peers();
     assert_eq!(peers.next().await, Some(set(&["10.0.0.9:1"])));
