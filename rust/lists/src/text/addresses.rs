@@ -26,9 +26,10 @@ pub(super) fn is_network(text: &[u8]) -> bool {
 
 /// Whether a field is a network, or may be a mistyped one such as `10.0.0.300`.
 pub(super) fn resembles_network(text: &[u8]) -> bool {
-    let parts = text.split(|byte| *byte == b'.');
-    let numbers = parts.filter(|part| part.iter().any(u8::is_ascii_digit));
-    is_network(text) || numbers.count() >= 4 || text.windows(2).any(|pair| pair == b"::")
+    let is_number = |part: &[u8]| part.len() <= 4 && part.iter().any(u8::is_ascii_digit);
+    let first = text.split(|byte| b"/-".contains(byte)).next();
+    let mut parts = first.unwrap_or_default().split(|byte| *byte == b'.');
+    is_network(text) || parts.clone().count() >= 4 && parts.all(is_number)
 }
 
 /// The prefix length of a netmask: 20 for `255.255.240.0`. It must start with 255, so that an

@@ -217,13 +217,37 @@ impl Format {
         if self.column.is_some() || self.key_column.is_some() || self.has_a_name(candidate)? {
             return Ok(FirstLine::NamedHeader);
         }
-        // A server's answer such as `Access denied` must not pass for a table without rows.
-        let may_be_message = candidate.sample.first().is_none()
-            && (candidate.row.len() == 1 || candidate.line.text.trim_ascii().contains(&b' '));
-        if self.cannot_be_entry(&candidate.row) && !may_be_message {
+        if !self.cannot_be_entry(&candidate.row) {
+            return Ok(FirstLine::Entry);
+        }
+        let is_header = if candidate.sample.first().is_some() {
+            self.fits_rows(candidate)
+        } else {
+            // A server's answer such as `Access denied` must not pass for a table without rows.
+            let text = candidate.line.text;
+            candidate.separator != Separator::Blanks && !text.windows(2).any(|pair| pair == b", ")
+        };
+        if is_header {
             return Ok(FirstLine::InferredHeader);
         }
+        if self.has_networks && candidate.sample.first().is_none() {
+            return Err(HeaderError {
+                line: candidate.line.number,
+                why: "it is not an address, and could be an error message; if it is the header of \
+                      an empty list, set key_column"
+                    .to_owned(),
+            });
+        }
         Ok(FirstLine::Entry)
+    }
+
+    /// Whether a line can be the header of the rows below it. A title cannot, and stays one bad row
+    /// rather than spoiling every other row.
+    fn fits_rows(&self, candidate: &Candidate<'_>) -> bool {
+        candidate.sample.0.iter().any(|row| {
+            let has_key = !self.has_networks || row.iter().any(addresses::resembles_network);
+            has_key && row.len() >= candidate.row.filled()
+        })
     }
 
     /// Whether a first line has a column that is named like `from` or like the lookup.

@@ -41,6 +41,12 @@ fn a_first_line_that_cannot_be_an_entry_is_the_header() {
         (blocked(), "ip,reason\n192.0.2.1,spam\n", "192.0.2.1=spam"),
         (blocked(), "Adresse\n192.0.2.1\n", "192.0.2.1=1"),
         (blocked(), "Tag;Quelle\nMontag;192.0.2.1\n", "192.0.2.1=1"),
+        (
+            blocked(),
+            "day,ip,agent\n1,::1,Chrome/120.0.0.0\n",
+            "::1=Chrome/120.0.0.0",
+        ),
+        (blocked(), "IP Address,Reason\n", ""),
     ] {
         assert_eq!(read(text, &format), entries, "{text:?}");
         let notes = parsed(text, &format).account.notes;
@@ -82,6 +88,14 @@ fn a_mistyped_first_entry_is_an_error_and_no_header() {
 }
 
 #[test]
+fn a_title_that_is_no_header_is_the_only_bad_row() {
+    for text in ["Our block list\n192.0.2.1\n", "Blocklist\n192.0.2.1,1\n"] {
+        assert_fault(text, &blocked(), ":1: it is not an address");
+        assert_eq!(shown(&parsed(text, &blocked()).entries), "192.0.2.1=1");
+    }
+}
+
+#[test]
 fn the_tiers_show_which_column_has_the_values() {
     for text in [
         "tier,user\npro,ann\nfree,bob\n",
@@ -115,6 +129,11 @@ fn an_ambiguous_list_is_refused_with_the_setting_that_decides() {
             limits(),
             "id,seats,user\n1,5,ann\n",
             ":1: the header row has no column plan; name the column of the values in column",
+        ),
+        (
+            blocked(),
+            "ip\n",
+            ":1: it is not an address, and could be an error message; if it is the header",
         ),
         (
             blocked(),
