@@ -1,8 +1,4 @@
 //! Finds a cluster's peers at every address of one or more DNS names.
-//!
-//! This file has only the settings. `Source::resolve` does the work: it resolves each name again
-//! when its TTL expires, keeps the last addresses while lookups fail, and yields the peer set
-//! whenever that changes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -247,8 +247,13 @@ pub(crate) fn to_log() -> Report {
 pub(crate) struct ThrottledReporter {
     report: Report,
     health: Health,
-    /// The error that was last reported, and when.
-    last: Option<(DiscoveryError, Instant)>,
+    last: Option<Reported>,
+}
+
+/// An error that was reported, and when.
+struct Reported {
+    error: DiscoveryError,
+    at: Instant,
 }
 
 impl ThrottledReporter {
@@ -263,15 +268,14 @@ impl ThrottledReporter {
     pub(crate) fn report(&mut self, error: DiscoveryError) {
         self.health.failed(error.kind());
         let now = Instant::now();
-        let repeat_interval = error.repeat_interval();
-        match &self.last {
-            Some((last, reported))
-                if *last == error && now.duration_since(*reported) < repeat_interval => {}
-            _ => {
-                (self.report)(&error);
-                self.last = Some((error, now));
-            }
+        if let Some(last) = &self.last
+            && last.error == error
+            && now.duration_since(last.at) < error.repeat_interval()
+        {
+            return;
         }
+        (self.report)(&error);
+        self.last = Some(Reported { error, at: now });
     }
 
     /// Records a success, so that the next error is reported even if it is a repeat.

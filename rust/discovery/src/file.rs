@@ -76,6 +76,13 @@ impl PeerDiscovery for FilePeers {
     }
 }
 
+/// New content that has yet to settle.
+struct Unsettled {
+    content: Vec<u8>,
+    /// When it was first seen.
+    since: Instant,
+}
+
 /// Polls the file, and yields its list whenever that has changed and settled.
 struct Watch {
     path: PathBuf,
@@ -85,8 +92,7 @@ struct Watch {
     valid: bool,
     /// The content that was last parsed, valid or not.
     parsed_content: Option<Vec<u8>>,
-    /// New content that has yet to settle, and when it was first seen.
-    unsettled: Option<(Vec<u8>, Instant)>,
+    unsettled: Option<Unsettled>,
     /// The list that was last yielded.
     last: Option<PeerList>,
     /// The time to sleep before the next read.
@@ -129,7 +135,7 @@ impl Watch {
         }
         let now = Instant::now();
         let first_seen = match self.unsettled.take() {
-            Some((seen, since)) if seen == content => Some(since),
+            Some(seen) if seen.content == content => Some(seen.since),
             _ => None,
         };
         let needed = if !looks_finished(&content) {
@@ -142,7 +148,7 @@ impl Watch {
         };
         let since = first_seen.unwrap_or(now);
         if now.duration_since(since) < needed {
-            self.unsettled = Some((content, since));
+            self.unsettled = Some(Unsettled { content, since });
             self.pause = Duration::from_millis(FILE_SETTLE_MS);
             return None;
         }

@@ -1,8 +1,7 @@
-//! The bounds and intervals of peer discovery, with units in their names.
+//! The bounds and intervals of peer discovery.
 //!
-//! They are grouped by the source of peers: a file, DNS, and the Kubernetes API server. A source
-//! keeps its last peers while it fails, so the retry intervals only decide how soon a change is
-//! seen.
+//! A source keeps its last peers while it fails, so the retry intervals only decide how soon a
+//! change is seen.
 
 /// Maximum size of a peer set. The lowest addresses are kept and the overflow is reported.
 pub const MAX_PEERS: usize = 4096;

@@ -1,9 +1,7 @@
-//! Turns lists of addresses and host names into peer sets.
+//! Turns lists of addresses and host names into peer sets, for the fixed, DNS and file sources.
 //!
-//! [`ListedPeers`] is the source for a fixed list. The DNS and file sources also produce lists, and
-//! share its machinery through [`Source::resolve`]. Each host name gets a task that resolves it on
-//! its own schedule, so a name that fails does not affect the others. The stream combines their
-//! results with the list's literal addresses.
+//! Each host name gets a task that resolves it on its own schedule, so a name that fails does not
+//! affect the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, poll_fn};
@@ -154,8 +152,8 @@ struct State {
     /// Each name's task gets a clone, and its results arrive in `resolutions`.
     sender: mpsc::Sender<Resolution>,
     resolutions: mpsc::Receiver<Resolution>,
-    /// The end of the *hold*: a new list waits until then for the first attempt at each of its
-    /// names, so that no peer disappears just to come back.
+    /// A new list waits until this time for the first attempt at each of its names, so
+    /// that no peer disappears just to come back.
     hold_until: Option<Instant>,
     /// The set that was last yielded.
     last: Option<PeerSet>,

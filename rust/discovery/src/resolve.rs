@@ -1,7 +1,4 @@
-//! Resolves host names repeatedly and tracks their addresses.
-//!
-//! Each host name among the configured peers gets one task, which runs `watch` and sends its
-//! results to the source that lists the name. The submodule `hickory` makes the queries.
+//! Resolves a host name repeatedly and tracks its addresses.
 //!
 //! A name is resolved again when its TTL expires, within bounds, or sooner if an unknown host sends
 //! gossip. After a failure the last addresses are kept and the lookup is retried within seconds. A

@@ -2,10 +2,6 @@
 //!
 //! New files are used only if they all parse and the key matches; otherwise the error is logged and
 //! the old certificates remain. Open connections are not affected by a reload.
-//!
-//! `config` calls `check`, so that bad files are reported with the other configuration errors. The
-//! server then keeps a `Source` for each TLS port and spawns `Source::watch`, and the listener asks
-//! the source for an acceptor at each new connection.
 
 pub(crate) mod client;
 mod client_name;

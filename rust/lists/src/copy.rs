@@ -1,24 +1,4 @@
-//! Stores a lookup's entries on disk, with a record of the last reading beside them. spec: lkp-2
-//!
-//! A *lookup* is a list that a policy uses, such as customers and their plans. It is parsed from a
-//! *source*, which is a file or a URL, into a `Snapshot`. The thread that follows the source saves
-//! each good snapshot in a `Store`, so that a restart does not need the source.
-//!
-//! The *copy* (`.list`) has the bytes of the snapshot as they are in memory, so processes map it
-//! and share one set of pages. The [`Record`] (`.json`) says which version of the source was last
-//! read and how that went, so that only one process has to parse it.
-//!
-//! Both files are named `NAME-READING-CHECK`, by three hashes:
-//!
-//! - `NAME` identifies the lookup, by its policy's path and its name ([`name_of`]).
-//! - `READING` identifies the source and the settings that select its entries ([`reading_of`]).
-//! - `CHECK` stands for what the policy demands of the entries.
-//!
-//! Processes share the files only if all three agree, so one policy's verdict on a list never binds
-//! another. A match of `NAME` or `READING` alone still gives entries to start with: see
-//! [`Store::best`]. spec: lkp-8
-//!
-//! On a network file system, a copy is read instead of mapped.
+//! Stores a lookup's entries on disk, so that a restart does not need the source. spec: lkp-2
 
 use std::cmp::Reverse;
 use std::fs::File;
@@ -65,10 +45,11 @@ pub(super) struct Record {
     pub(super) is_unread: bool,
     /// The parser's warnings about rows that may have been misread.
     pub(super) warnings: Vec<String>,
-    /// The other columns of the table, if the column of the keys is named like `from`, the
-    /// attribute that is looked up. They show whether a later version has lost that column.
+    /// The other columns of the table, if the column of the keys is named like `from`. They
+    /// show whether a later version has lost that column.
     pub(super) other_columns: Vec<String>,
-    /// A warning about the last change of the entries, and its time in milliseconds since 1970.
+    /// A warning about the last change of the entries, and its time in milliseconds since 1970. It
+    /// is a tuple because the stored record has it as an array.
     pub(super) change: Option<(String, u64)>,
     /// The digests of earlier entries, oldest first, to notice a list that reverts to one of them.
     pub(super) earlier: Vec<u64>,
@@ -98,10 +79,7 @@ pub(super) fn source_hash(Followed { list, source, .. }: Followed<'_>) -> u64 {
 
 /// A hash that is the same for lookups that get the same entries from their source.
 ///
-/// It includes the lookup's name and `from` (the attribute that is looked up), since those select
-/// the columns unless a setting does.
-///
-/// `entries` is the JSONPath that selects the rows of a JSON source.
+/// It includes the lookup's name and `from`, since they select the columns unless a setting does.
 pub(super) fn reading_of(lookup: Followed<'_>) -> u64 {
     let source = lookup.source;
     hash([
@@ -153,6 +131,15 @@ fn open_entries(mut file: File) -> Option<Snapshot> {
 }
 
 /// The files of one lookup under one policy.
+///
+/// The copy (`.list`) has the bytes of the [`Snapshot`] as they are in memory, so processes map it
+/// and share one set of pages. The [`Record`] (`.json`) says which version of the source was last
+/// read and how that went, so that only one process has to parse it.
+///
+/// Both files are named `NAME-READING-CHECK`, by three hashes: [`name_of`], [`reading_of`], and a
+/// hash of what the policy demands of the entries. Processes share the files only if all three
+/// agree, so one policy's verdict on a list never binds another. A match of `NAME` or `READING`
+/// alone still gives entries to start with: see [`Store::best`]. spec: lkp-8
 pub(super) struct Store {
     directory: Directory,
     /// `NAME-`, the prefix of this lookup's files under any settings.

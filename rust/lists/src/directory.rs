@@ -1,13 +1,5 @@
-//! The directory in which the processes of one user share the files of lookups. spec: lkp-2
-//!
-//! A *lookup* is a list from a file or a URL, such as customers and their plans. Processes such as
-//! nginx's workers keep the downloaded body and the parsed entries here, so that only one of them
-//! downloads and parses a list, and a restart does not need the source.
-//!
-//! Files that belong together have the same *stem*, and differ in their extension: `.json` for a
-//! record, `.list` or `.body` for the data, and `.lock`. Only the holder of a stem's lock writes
-//! its files, and only by renaming a complete file into place. So a reader needs no lock, and never
-//! sees half a file.
+//! The directory in which the processes of one user share the files of lookups, so that only one of
+//! nginx's workers downloads and parses a list. spec: lkp-2
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::hash::Hasher as _;
@@ -63,6 +55,11 @@ pub(super) enum Lock {
 }
 
 /// The path of the directory, which is created when a lock is first taken.
+///
+/// Files that belong together have the same stem, and differ in their extension: `.json` for a
+/// record, `.list` or `.body` for the data, and `.lock`. Only the holder of a stem's lock writes
+/// its files, and only by renaming a complete file into place. So a reader needs no lock, and never
+/// sees half a file.
 #[derive(Debug)]
 pub(super) struct Directory(PathBuf);
 

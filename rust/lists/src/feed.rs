@@ -1,13 +1,4 @@
-//! Supplies the text of a source, which is a file or a URL, without parsing it.
-//!
-//! The text is the list of a *lookup*, such as customers and their plans. Each source has one
-//! thread, which calls `Feed::check` and `Feed::poll`, lets each lookup of that source take
-//! `Feed::text`, and then calls `Feed::release`.
-//!
-//! A [`Feed`] hides the difference between the two kinds: [`mod@file`] watches a file, and
-//! [`poller`] polls a URL with `download`. Both report a *version*, an opaque string that changes
-//! with the content. A lookup compares that string with the version that it last read, and asks for
-//! the text only if they differ.
+//! Supplies the text of a list from its file or URL, without parsing it.
 
 mod body;
 #[cfg(feature = "client")]
@@ -50,7 +41,10 @@ enum Origin {
     Url(Box<Poller>),
 }
 
-/// One source, for all lookups of a policy that read it.
+/// One file or URL, for all lookups of a policy that read it.
+///
+/// Its thread calls [`Feed::check`] and [`Feed::poll`], lets each lookup take [`Feed::text`], and
+/// then calls [`Feed::release`].
 pub(super) struct Feed {
     source: Source,
     origin: Origin,
@@ -110,7 +104,8 @@ impl Feed {
         }
     }
 
-    /// The version that can be read now.
+    /// The version that can be read now: an opaque string that changes with the content. A lookup
+    /// asks for the text only if it has last read another version.
     pub(super) fn version(&self) -> Option<&str> {
         match &self.origin {
             Origin::File(file) => file.version(),

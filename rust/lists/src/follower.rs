@@ -1,20 +1,7 @@
 //! Keeps the entries of one lookup current, and replaces them only by better ones.
 //!
-//! A *lookup* is a list that a policy uses, such as customers and their plans. Its *source* is a
-//! file or a URL, whose bytes a `Feed` supplies. Its *entries* are the parsed list, an immutable
-//! `Snapshot` that requests read, and a *copy* is a snapshot on disk.
-//!
-//! The thread of a source calls [`Follower::step`] after each check of that source. A step adopts
-//! what other processes have saved, parses the source if it has a new version, and publishes the
-//! lookup's status. Processes that read a source alike, such as nginx's workers, share a [`Store`]:
-//! the holder of its lock parses and saves the list, and the others map the saved copy.
-//!
 //! A refused version leaves the last good entries active. Only a lookup without a complete list
-//! takes the good rows of a refused text, which are then marked as *partial*. spec: lkp-6, lkp-8
-//!
-//! A *digest* is a hash of the entries, and entries are *confirmed* when the source is found to
-//! still have them. A *usage export* reports each listed customer's hits for billing, and must say
-//! when some may be missing. A *block list* is a list of addresses that a rule denies.
+//! takes the good rows of a refused text, which are then marked as partial. spec: lkp-6, lkp-8
 
 use std::fs::File;
 use std::io;
@@ -68,7 +55,11 @@ fn lacks_half(old: &Snapshot, new: &Snapshot) -> bool {
     lost > kept.max(1)
 }
 
-/// The state of one lookup in one process.
+/// Loads each new version of one lookup's list, in one process.
+///
+/// The thread of a source calls [`Follower::step`] after each check of that source. Processes that
+/// read a source alike, such as nginx's workers, share a [`Store`]: the holder of its lock parses
+/// and saves the list, and the others map the saved copy.
 pub(super) struct Follower {
     /// Parses the text, and checks the entries against the policy.
     reader: Reader,
@@ -113,7 +104,7 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    /// Starts with the entries that the lookup has *inherited* from the policy before a reload, or
+    /// Starts with the entries that the lookup has inherited from the policy before a reload, or
     /// with better ones from the disk.
     pub(super) fn open(
         rules: &RuleTable,
@@ -457,8 +448,6 @@ impl Follower {
     /// its keys in a column named like `from`, and one of its other columns would now give them.
     /// After `user,org,plan`, the header `org,plan` would otherwise turn organisations into users.
     /// spec: lkp-5
-    ///
-    /// `from` is the attribute that is looked up, which is `user` in this example.
     fn check_keys(&self, new: Reading) -> Result<Reading, Refusal> {
         let key_column = match &new.account.guessed_key_column {
             Some(name) if self.record.other_columns.contains(name) => name,
@@ -509,7 +498,8 @@ impl Follower {
     // defines: lkp-9
     fn note_change(&mut self, old: &Snapshot, new: &Snapshot) {
         let earlier = &mut self.record.earlier;
-        let (had, has) = (old.count(), new.count());
+        let had = old.count();
+        let has = new.count();
         let warning = if has < had && has <= had / 2 {
             Some(self.log.shrank(had, has))
         } else if lacks_half(old, new) {

@@ -1,16 +1,11 @@
 //! Saves the customers who have made requests and then left a lookup. spec: use-12
 //!
-//! A *lookup* is a list such as API keys and their plans. Counters have only hashes of their keys,
-//! so a usage export finds its customers by hashing the list's entries. The thread that follows the
-//! list calls `FormerFile::note_change` before each new version takes effect.
+//! Counters have only hashes of their keys, so a usage export finds its customers by hashing the
+//! list's entries. An export must still include a customer who has left. [`Names`] remembers such
+//! customers, and this file keeps them across the restart of a member without a state file. That
+//! includes the keys that peers must not learn, and so cannot send back.
 //!
-//! An export must still include a customer who has left, although the list no longer has the key.
-//! [`Names`] remembers those *former entries*, and this file keeps them across the restart of a
-//! member without a state file. That includes the keys that peers must not learn, and so cannot
-//! send back.
-//!
-//! The file is a JSON array of [`Line`]s. Release 0.4 reads it after a rollback, so its format is
-//! fixed.
+//! The file is a JSON array of [`Line`]s.
 
 use std::sync::Arc;
 
@@ -111,7 +106,8 @@ impl FormerFile {
         let file = self.directory.file(&self.stem, "former");
         let text = serde_json::to_vec(&lines).map_err(std::io::Error::from);
         if let Err(error) = text.and_then(|text| file.save(&text)) {
-            let (name, path) = (&self.tracked.name, file.path().display());
+            let name = &self.tracked.name;
+            let path = file.path().display();
             tracing::error!(
                 event = "lookup_not_saved",
                 "lookup {name}: {path}: {error}; after a restart, an export may lack the keys that \

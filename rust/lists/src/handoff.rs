@@ -1,16 +1,8 @@
 //! Passes the entries of lookups between nginx's workers of successive configurations, without a
 //! disk.
 //!
-//! A *lookup* is a list such as customers and their plans. A reload starts new workers, which
-//! should not begin with empty lists, while the old workers finish their requests.
-//!
-//! Before it forks, the master makes a [`MemoryFile`] for each lookup, which its workers inherit.
-//! Entries travel through such files in both directions:
-//!
-//! - A [`Handoff`] passes them forwards. Workers write what they cannot save on disk, and the
-//!   master reads it at a reload, so that the next workers start with it.
-//! - A [`Handback`] passes them backwards, from new workers to replaced ones that still have
-//!   requests waiting in a queue.
+//! Before it forks, the master makes a [`MemoryFile`] for each lookup, which its workers inherit. A
+//! [`Handoff`] uses such files to pass entries forwards, and a [`Handback`] to pass them backwards.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -118,7 +110,7 @@ impl Handback {
     /// # Errors
     /// The system refuses a file.
     ///
-    /// A file is kept for the lookup with the same identity. It is *needed* if this reload has
+    /// A file is kept for the lookup with the same identity. It is needed if this reload has
     /// edited the lookup, or if an earlier edit still matters, and then for the longest timeout
     /// that a queue can have. A policy without queues gets no files.
     pub fn succeed(mut self, rules: &RuleTable) -> io::Result<Handback> {

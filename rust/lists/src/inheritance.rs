@@ -2,11 +2,6 @@
 //!
 //! A reload compiles a new policy, whose lookups are empty. Without their old entries, rules would
 //! not limit as they should until each source had been read again, which can take long or fail.
-//!
-//! A *lookup* is an attribute of a policy that maps keys to values, such as customers to plans. Its
-//! list is written in the policy, or comes from a *source* (a file or a URL) that a background
-//! *follower* keeps current. `inherit` runs after the new policy is compiled and before its
-//! followers start. Most of this file decides which old lookup a new one continues.
 
 use std::collections::BTreeSet;
 
@@ -18,6 +13,7 @@ use gabion_rule::lists::{Followed, Status, entries_of, followed, list_of};
 use super::{copy, unix_ms};
 
 /// Gives each lookup of `rules` the entries that it had in `before`, whatever its source is now.
+/// Call it before the new policy's followers start.
 ///
 /// A lookup takes the entries of the earlier lookup with its name, or else of one that read the
 /// same source in the same way. Two other places can supply entries:
@@ -81,7 +77,7 @@ fn note_written_changes(rules: &RuleTable, before: &RuleTable, names: &Names) {
 /// The attributes of the old policy that have this attribute's name and that it continues, the
 /// closest first.
 ///
-/// Each domain (a group of rules) can define a name differently, so one name can have several old
+/// Each domain can define a name differently, so one name can have several old
 /// attributes. An old attribute with the same definition comes first. Another counts if the new
 /// policy no longer has its definition, or if a domain that declared it now declares this
 /// attribute. spec: attr-15

@@ -1,21 +1,13 @@
 //! Keeps the lookups that follow a file or a URL current, in every adapter.
 //!
-//! A *lookup* is an attribute of a policy that maps keys to values, such as customers to plans. Its
-//! *source* is the file or URL with that list, and its *entries* are the parsed list, which
-//! requests read as an immutable snapshot. A *copy* is a snapshot that is saved on disk, so that
-//! processes share its memory and a restart does not need the source.
+//! The crate has these layers:
 //!
-//! The crate has these layers, and a module uses only those listed before it:
-//!
-//! 1. Storage. `directory` has the files that processes share, `copy` a lookup's entries there, and
-//!    `handoff` the files in memory that pass entries between nginx's workers.
-//! 2. Input. `feed` supplies the bytes of a source, as they came. `text` parses them, and `reader`
-//!    checks the result against one policy.
-//! 3. Records. `staleness` and `former` keep what usage exports need to know about a list's past,
-//!    and `log` writes a lookup's messages.
-//! 4. Following. `follower` keeps one lookup's entries until it has better ones.
-//! 5. Entry points. [`Followers`] runs a thread for each source, `inheritance` carries entries
-//!    across a reload, `once` loads them for a command, and `report` shows their status.
+//! - Storage: `directory`, `copy`, `handoff` and `migration`.
+//! - Input: `feed` supplies a list's bytes, `text` parses them, and `reader` checks the entries
+//!   against one policy.
+//! - Records: `staleness` and `former` keep what usage exports need, and `log` writes messages.
+//! - Following: `follower` keeps one lookup's entries until it has better entries.
+//! - Entry points: [`Followers`], [`inherit`], [`load_once`] and [`statuses`].
 
 #![forbid(unsafe_code)]
 

@@ -1,10 +1,7 @@
-//! Writes the log messages and events of a *lookup*: a list from a file or a URL (its *source*),
-//! such as customers and their plans.
+//! Writes the log messages and events of a lookup.
 //!
-//! The thread that follows the source checks it several times a second, and finds the same failure
-//! each time. So [`Log`] remembers what it has said, and repeats a lasting failure only once a
-//! minute. The start of a failure and the recovery from it are also emitted as events. In the
-//! messages, a *copy* is a version of the list that has been loaded.
+//! A follower finds the same failure several times a second, so a lasting failure is repeated only
+//! once a minute. The start of a failure and the recovery from it are also emitted as events.
 
 use std::io;
 use std::path::Path;
@@ -27,13 +24,18 @@ pub(super) fn blocks_proxy(name: &str, warning: &str) {
     tracing::warn!(event = "lookup_blocks_proxy", "lookup {name}: {warning}");
 }
 
+/// The last failure that was logged.
+struct LoggedFailure {
+    why: String,
+    at: Instant,
+}
+
 /// The log of one lookup, with the state that throttles it.
 pub(super) struct Log {
     name: String,
     source: String,
     is_url: bool,
-    /// The last failure that was logged, and when.
-    failure: Option<(String, Instant)>,
+    failure: Option<LoggedFailure>,
     /// When it was last logged that the lookup has no entries.
     missing: Option<Instant>,
     /// Whether the last attempt to save a copy has failed.
@@ -110,13 +112,16 @@ impl Log {
 
     /// Reports a failure, and which entries are used meanwhile.
     pub(super) fn failed(&mut self, why: &str, list: &List) {
-        if let Some((last, logged)) = &self.failure
-            && last == why
-            && logged.elapsed() < REPEAT
+        if let Some(last) = &self.failure
+            && last.why == why
+            && last.at.elapsed() < REPEAT
         {
             return;
         }
-        let earlier = self.failure.replace((why.to_owned(), Instant::now()));
+        let earlier = self.failure.replace(LoggedFailure {
+            why: why.to_owned(),
+            at: Instant::now(),
+        });
         let effect = match list.snapshot() {
             None => "there is no copy yet",
             Some(entries) if entries.is_partial() => {

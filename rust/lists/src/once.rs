@@ -1,11 +1,7 @@
 //! Loads lookups once, for a command that ends, such as a check of the configuration.
 //!
-//! A *lookup* is a list that a policy reads from a *source*, which is a file or a URL. In a running
-//! member, a background thread (a *follower*) keeps the list current and saves a copy on disk.
-//!
-//! `load_once` reads and parses each source as a running member would, but starts no thread and
-//! saves no copy. The result describes how each list was read, so that an operator can spot a wrong
-//! column.
+//! Each list is read as a running member would read it, but no thread is started and no copy is
+//! saved. The result describes how each list was read, so that an operator can spot a wrong column.
 
 use gabion_observe::masking::masked_message;
 use gabion_rule::RuleTable;

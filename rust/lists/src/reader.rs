@@ -1,12 +1,7 @@
 //! Parses the text of one lookup, and checks its entries against one policy. spec: lkp-5
 //!
-//! A *lookup* maps the values of a request's attribute, which its setting `from` names, to values
-//! in a list: for example, customers to plans. A running member reads each new version of the list
-//! here, and so does a check of the configuration.
-//!
 //! The same text can be good for one policy and bad for another, since the rules decide what a
-//! value must be: a limit, a tier, a price, or anything at all. A [`Reader`] collects those
-//! demands, gives them to the parser in [`text`], and then applies `min_keys`.
+//! value must be: a limit, a tier, a price, or anything at all.
 
 use gabion_observe::masking::masked_message;
 use gabion_rule::RuleTable;

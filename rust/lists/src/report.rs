@@ -1,11 +1,4 @@
 //! Reports the state of lookups to operators, in the status, the metrics and warnings.
-//!
-//! A *lookup* is a list such as customers and their plans, which a background thread loads from a
-//! *source* (a file or a URL). The functions here only read what that thread has published, and add
-//! the peers whose lists differ. A *copy* is the version of the list that this member has loaded.
-//!
-//! A rule can also take each request's limit from an attribute such as a lookup (`limit_from`).
-//! `report_invalid_limit` logs a value that is unfit for that.
 
 use std::time::SystemTime;
 

@@ -1,17 +1,4 @@
 //! Finds out whether a stale list has made usage exports incomplete. spec: use-14
-//!
-//! The list is that of a *lookup*, such as API keys and their plans, and is read from a *source* (a
-//! file or a URL). A usage export reports each listed customer's hits for billing, and must say
-//! when some may be missing. The thread that follows the source calls the methods here.
-//!
-//! A list is *stale* while its source fails or is refused, or while a poll takes over 5 s. A
-//! customer who was added to the source in that time is not yet known, so their hits may not be
-//! billed. While a list may be stale, requests therefore add their keys to a Bloom filter,
-//! `sought_keys`. If the next version adds or changes a key in that filter, the stale time is
-//! reported as a *lapse*: a time whose hits may be missing.
-//!
-//! A file beside the list's copy passes the filter on to other processes, and through reloads and
-//! restarts.
 
 use std::sync::Arc;
 
@@ -32,7 +19,15 @@ struct Saved {
     filter: Vec<u64>,
 }
 
-/// Tracks whether one list is stale, and shares its filter through the file.
+/// Tracks whether one list is stale: its source fails or is refused, or a poll takes over 5 s.
+///
+/// A customer who was added to the source in that time is not yet known, so their hits may not be
+/// billed. While a list may be stale, requests therefore add their keys to a Bloom filter,
+/// `sought_keys`. If the next version adds or changes a key in that filter, usage exports report
+/// that the hits of the stale time may be missing.
+///
+/// A file beside the list's copy passes the filter on to other processes, and through reloads and
+/// restarts.
 #[derive(Debug)]
 pub(super) struct Staleness {
     list: Arc<List>,

@@ -1,21 +1,13 @@
-//! Parses the text of a lookup: lines of `key value`, bare keys, a table or JSON.
+//! Parses the text of a list: lines of `key value`, keys alone, a table or JSON.
 //!
-//! A *lookup* is a list that a policy uses, such as customers and their plans. A *follower* is the
-//! background task that loads each new version of it. A *bare* key has no value, as in a block
-//! list. A *tier* is a value such as `pro` that selects one of a rule's limits.
+//! Lists come from databases, spreadsheets and publishers, and no setting names their format, so
+//! [`parse`] recognises it. The header, or else the first line with several fields, sets the
+//! separator for the whole text. The names that the lookup gives choose the columns, and a table
+//! that they leave ambiguous is refused. A follower also refuses a table that has lost the last
+//! version's column of keys.
 //!
-//! Lists come from databases, spreadsheets and publishers, and no setting names their format. So
-//! [`parse`] recognises it: [`rows`] splits a text into fields, [`header`] finds the header,
-//! [`columns`] assigns its columns, and [`table`] or [`json`] gives each key with its value to
-//! [`collect`], which builds the entries.
-//!
-//! The header row, or else the first line with several fields, sets the separator for the whole
-//! text. The names that the lookup gives choose the columns, and a table that they leave ambiguous
-//! is refused. A follower also refuses a table that has lost the last version's column of keys.
-//!
-//! A row that could be read in two ways gets a remark (see [`remarks`]). A row that cannot be read
-//! is a [`RowError`], and the text is then refused as a whole. Errors have the row's number but
-//! never its key, which can be a credential.
+//! A row that could be read in two ways gets a [`remarks::Remark`]. A row that cannot be read is a
+//! [`RowError`], and the text is then refused as a whole.
 // defines: lkp-5
 
 mod addresses;

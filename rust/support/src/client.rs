@@ -1,8 +1,5 @@
-//! The parts of an HTTP client that two callers share: the download of lookups (lists such as
-//! customers and their plans), and the webhook that posts events.
+//! The parts of an HTTP client that the download of lists and the webhook for events share.
 //!
-//! Each caller builds and sends its own requests. This module supplies the TLS client, the bearer
-//! token, the rule for redirects, `Retry-After`, and error texts that an operator can act on.
 //! Errors are plain strings, since they are only logged or shown in the status.
 
 mod trust;

@@ -1,5 +1,5 @@
-//! The small services that the crates above the gossip driver share: reading and watching files, an
-//! HTTP client, log throttles and heap trimming. Nothing here knows about requests or counters.
+//! The small services that several crates share: reading and watching files, an HTTP client, log
+//! throttles and heap trimming. Nothing here knows about requests or counters.
 
 #![forbid(unsafe_code)]
 

@@ -1,9 +1,6 @@
 //! Limits how often a line is logged, so that a flood of requests cannot flood the log.
 //!
 //! Both types are used on the request path, so they take no lock and the caller passes the time.
-//! `Throttle` is for a warning that many requests can cause, and lets one line through every 10 s.
-//! `Gate` is for the log of denied requests. It allows a number of lines each second, and counts
-//! those that it suppresses.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -44,7 +41,8 @@ impl Throttle {
 /// The `tracing` target of the denial log.
 pub const DENIALS_TARGET: &str = "gabion::denials";
 
-/// Throttles the lines of one rule.
+/// Throttles one rule's log of denied requests. It allows a number of lines each second, and counts
+/// the lines that it suppresses.
 #[derive(Debug, Default)]
 pub struct Gate {
     /// The second (upper 48 bits) and the lines in it (lower 16).

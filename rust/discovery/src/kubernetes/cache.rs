@@ -1,11 +1,8 @@
-//! Caches the EndpointSlices of all namespaces and derives the peer set from them.
-//!
-//! One watch for each namespace supplies the updates. After each batch of them, the Kubernetes
-//! source asks this cache for the gossip addresses of the other members, and for any
-//! misconfiguration to report, such as a misspelt Service.
+//! Caches the EndpointSlices of all namespaces, and derives the peer set and any misconfiguration
+//! from them.
 //!
 //! The result does not depend on the order of updates, so members that see the same slices agree on
-//! the peers. Each pod is one peer. A namespace that has not been listed yet contributes nothing.
+//! the peers. A namespace that has not been listed yet contributes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

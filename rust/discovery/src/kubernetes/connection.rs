@@ -1,8 +1,4 @@
-//! A client of a Kubernetes API server, from which discovery learns the cluster's peers.
-//!
-//! `Place::connect` builds a `Connection` from the pod's service account or from a kubeconfig. The
-//! watch of a namespace then uses it without knowing which, and asks for a new one if the
-//! credentials may have changed.
+//! A client of a Kubernetes API server, from a pod's service account or from a kubeconfig.
 
 use kube::Client;
 

@@ -2,10 +2,6 @@
 //!
 //! The environment is captured up front, because nginx clears it in its workers. Files are read on
 //! every reconnect, so that rotated tokens and certificates take effect.
-//!
-//! A `Place` describes where this process runs. Kubernetes discovery calls `Place::connect` before
-//! it watches for peers, and again after failures. The result is an error with advice if the
-//! process is neither in a pod nor has a kubeconfig.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -21,11 +17,18 @@ use crate::error::{DiscoveryError, root_cause};
 /// Where a pod finds its service account.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
+/// The address of the API server, as a pod's environment gives it.
+#[derive(Clone, Debug)]
+struct ApiServer {
+    host: String,
+    port: String,
+}
+
 /// The Kubernetes environment of this process: API server, credentials, namespace and pod IPs.
 #[derive(Clone, Debug)]
 pub struct Place {
-    /// Host and port of the API server, in a pod.
-    server: Option<(String, String)>,
+    /// The API server, in a pod.
+    server: Option<ApiServer>,
     /// The directory of the service account, with its token, CA and namespace.
     account: PathBuf,
     /// The files in `KUBECONFIG`, which are merged.
@@ -80,7 +83,9 @@ impl Place {
         let account = variable("KUBERNETES_SERVICE_ACCOUNT");
         let home = variable("HOME").map(PathBuf::from);
         Place {
-            server: host.zip(variable("KUBERNETES_SERVICE_PORT")),
+            server: host
+                .zip(variable("KUBERNETES_SERVICE_PORT"))
+                .map(|(host, port)| ApiServer { host, port }),
             account: PathBuf::from(account.unwrap_or(ACCOUNT.to_owned())),
             kubeconfig: paths.collect(),
             at_home: home.map(|home| home.join(".kube/config")),
@@ -115,7 +120,7 @@ impl Place {
             (Some(connect), ..) if !self.kubeconfig.is_empty() => {
                 connect(self.kubeconfig.clone()).await?
             }
-            (_, Some((host, port)), _) => self.in_cluster(host, port)?,
+            (_, Some(server), _) => self.in_cluster(&server.host, &server.port)?,
             (Some(connect), _, Some(path)) if path.exists() => connect(vec![path.clone()]).await?,
             (connector, ..) => return Err(access(no_cluster_message(connector.is_some()))),
         };

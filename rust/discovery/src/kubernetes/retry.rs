@@ -53,7 +53,8 @@ mod tests {
     #[test]
     fn pauses_grow_to_a_bound_and_scatter() {
         let mut jitter = Jitter::new(7);
-        let (least, most) = (KUBE_MIN_RETRY_MS / 2, KUBE_MAX_RETRY_MS);
+        let least = KUBE_MIN_RETRY_MS / 2;
+        let most = KUBE_MAX_RETRY_MS;
         for failures in 1..=100 {
             let ms = jitter.pause(failures).as_millis();
             assert!((u128::from(least)..=u128::from(most)).contains(&ms), "{ms}");

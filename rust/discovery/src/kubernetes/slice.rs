@@ -1,9 +1,5 @@
 //! Parses an EndpointSlice and reduces it to the fields that discovery needs.
 //!
-//! Discovery finds a cluster's members among the endpoints of Kubernetes Services. Its watch
-//! deserializes each slice as a `Slice`, and caches only the Service's name, the gossip port, and
-//! each address with its pod.
-//!
 //! A slice without the gossip port keeps no endpoints, so unrelated Services cost little memory.
 //! Conditions are ignored: an endpoint that is not ready or is terminating is still a peer.
 

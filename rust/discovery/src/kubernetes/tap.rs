@@ -1,13 +1,9 @@
 //! HTTP middleware between kube's watcher and the API server.
 //!
-//! Discovery follows the EndpointSlices of each namespace with kube's watcher, whose requests all
-//! pass through a `Tap`. The tap records what it sees in a `WatchState`, from which the watch's
-//! retry loop takes its pauses.
-//!
-//! It observes what the watcher does not expose: when the server was last heard from (including
-//! *bookmarks*, the periodic events of a watch without changes), Retry-After, and watches that end
-//! early. It also enforces timeouts and response size limits, and backs off if the server keeps
-//! closing watches at once. Payloads pass unchanged.
+//! It observes what the watcher does not expose: when the server was last heard from, including its
+//! periodic bookmarks, Retry-After, and watches that end early. It also enforces timeouts and
+//! response size limits, and backs off if the server keeps closing watches at once. Payloads pass
+//! unchanged.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -1,12 +1,7 @@
 //! Lists and watches the EndpointSlices of one namespace, retrying for ever.
 //!
-//! The slices list the pods of Services, among which are the cluster's members.
-//! `NamespaceWatch::next` drives kube's watcher and turns its events into an `Update` for the cache
-//! from which the peer set is derived. After an error it chooses how much to rebuild: see
-//! `Recovery`.
-//!
-//! A failure removes no slices. It is counted by kind, reported with advice (throttled), and
-//! retried after a backoff.
+//! A failure removes no slices. It is counted by kind, reported with advice, and retried after a
+//! backoff.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

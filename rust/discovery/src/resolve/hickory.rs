@@ -1,7 +1,8 @@
 //! Name resolution that follows glibc: the hosts file first, then DNS along the search list.
 //!
-//! `getaddrinfo` itself reports no TTL and cannot be cancelled, so hickory sends the queries. No
-//! answer is cached, and both files are read for every resolution.
+//! hickory sends the queries, because `getaddrinfo` reports no TTL, cannot be cancelled, and on
+//! musl returns at most 48 addresses. No answer is cached, and both files are read for every
+//! resolution.
 //!
 //! One resolution has three levels. `search` tries each name of the search list, `both_families`
 //! asks for a name's A and AAAA records, and `query` asks all name servers for one of those types.
@@ -206,7 +207,7 @@ async fn both_families(clients: &[TokioResolver], name: Name, no_aaaa: bool) -> 
 /// Asks every server at once for one record type. `None` means that the name does not exist
 /// (NXDOMAIN).
 ///
-/// A reply is *conclusive* if it has records, or if it is negative and names its zone (has an SOA
+/// A reply is conclusive if it has records, or if it is negative and names its zone (has an SOA
 /// record). After a conclusive reply, the servers that are listed earlier still get `STAGGER` to
 /// reply, because a public server at the end of the list does not know internal names. The records
 /// of the earliest server win. Without records, a negative reply is preferred to a failure.

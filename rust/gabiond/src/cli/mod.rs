@@ -4,10 +4,6 @@
 //! an error in a file or from a member, 2 for a usage error, and 3 for an incomplete export of
 //! `gabiond usage`. `--help`, the man page, shell completions and `docs/reference/cli.md` are all
 //! generated from [`Arguments`], with the examples of `examples`.
-//!
-//! In names here, *reference* means envoyproxy/ratelimit, which gabiond can replace. A `Process`
-//! has that service's environment variables, and the `Alias` is set if gabiond was called as
-//! `ratelimit`.
 
 use std::ffi::OsString;
 use std::io::Write as _;

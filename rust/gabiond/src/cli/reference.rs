@@ -1,5 +1,4 @@
-//! `gabiond import`: converts the rule files of envoyproxy/ratelimit, the *reference service*, to
-//! Gabion's own YAML.
+//! `gabiond import`: converts the rule files of envoyproxy/ratelimit to Gabion's own YAML.
 //!
 //! gabiond can serve those files as they are. An operator converts them in order to use options
 //! that only Gabion's format has. The command reads the directory with the same code as the server,

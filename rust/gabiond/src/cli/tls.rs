@@ -1,8 +1,4 @@
 //! TLS for the commands that call an admin API.
-//!
-//! Commands such as `gabiond top` are HTTP clients of a running gabiond. `TlsOptions` holds their
-//! TLS flags, and `cli::client` builds a connector from it if the address is `https` or any of the
-//! flags is given.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

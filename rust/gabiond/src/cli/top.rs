@@ -1,12 +1,4 @@
 //! `gabiond top`: a live view of a member, with rates computed from consecutive snapshots.
-//!
-//! After each delay it reads `/snapshot` and prints a page: request rates, the busiest rules and
-//! the peers. The cluster's busiest keys and networks and its denied keys follow, if the member can
-//! list them.
-//!
-//! In the page, a *row* is one key's entry in the counter table. A rule's *bound* is how many hits
-//! the cluster may admit beyond its limit. A peer is *one-way* if this member hears it, but it does
-//! not hear this member.
 
 mod networks;
 
@@ -34,7 +26,10 @@ const KEYS_MAX: usize = 10;
 const NAME_MAX: usize = 32;
 
 /// A page of keys, with the busiest networks if it has them.
-type Keys = (KeyList, Option<NetworkList>);
+struct Keys {
+    list: KeyList,
+    networks: Option<NetworkList>,
+}
 
 /// Show a running member live.
 #[derive(Debug, clap::Args)]
@@ -68,18 +63,18 @@ impl Top {
             let seconds = taken.elapsed().as_secs_f64();
             taken = Instant::now();
             let mut text = page(&before, &now, seconds);
-            if let Some((keys, networks)) = self.keys(Route::Keys, KEYS_MAX)? {
-                text.push_str(&keys_part(&keys));
-                if let Some(list) = networks.filter(|list| !list.busiest.is_empty()) {
+            if let Some(keys) = self.keys(Route::Keys, KEYS_MAX)? {
+                text.push_str(&keys_part(&keys.list));
+                if let Some(list) = keys.networks.filter(|list| !list.busiest.is_empty()) {
                     // Only the banned networks of this page are needed, so it asks for few keys.
                     let banned = self
                         .keys(Route::Bans, 1)?
-                        .and_then(|(page, _)| page.clients);
+                        .and_then(|bans| bans.list.clients);
                     text.push_str(&networks::part(&list, &banned.unwrap_or_default()));
                 }
             }
             let denied = self.keys(Route::Denied, ROWS_MAX)?;
-            if let Some(table) = denied.and_then(|(page, _)| denied::table(&page, false, ROWS_MAX))
+            if let Some(table) = denied.and_then(|keys| denied::table(&keys.list, false, ROWS_MAX))
             {
                 text.push_str(&format!("\nDENIED in the cluster\n{table}"));
             }
@@ -108,9 +103,9 @@ impl Top {
         let Ok(json) = self.member.read::<Value>(query) else {
             return Ok(None);
         };
-        let keys = KeyList::deserialize(&json).map_err(|error| self.member.malformed(&error))?;
+        let list = KeyList::deserialize(&json).map_err(|error| self.member.malformed(&error))?;
         let networks = NetworkList::deserialize(&json["networks"]).ok();
-        Ok(Some((keys, networks)))
+        Ok(Some(Keys { list, networks }))
     }
 }
 
@@ -276,6 +271,7 @@ fn peers_part(peers: &[Peer]) -> String {
     for peer in peers.iter().take(ROWS_MAX) {
         let state = match (peer.up, peer.hears_us) {
             (true, true) => "up",
+            // This member hears the peer, but the peer does not hear this member.
             (true, false) => "one-way",
             (false, _) => "down",
         };

@@ -1,10 +1,8 @@
 //! `gabiond usage`: what one key, or every key of a lookup, has used.
 //!
-//! A *lookup* is a list of keys, such as all customers. Reading a whole lookup or a finished period
-//! is an *export*, which may be used for billing, so it must be complete or say what it lacks. The
-//! member serves it in pages, and lists *gaps*: reasons why counts may be missing. An export waits
-//! a while for a member that is still catching up, and starts again if the lookup or the period
-//! changes between pages.
+//! An export may be used for billing, so it must be complete or say what it lacks. It waits a while
+//! for a member that is still catching up, and starts again if the lookup or the period changes
+//! between pages.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

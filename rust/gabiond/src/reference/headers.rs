@@ -1,10 +1,7 @@
-//! The headers that the `LIMIT_*` variables of envoyproxy/ratelimit, the *reference service*, turn
-//! on.
+//! The headers that the `LIMIT_*` variables of envoyproxy/ratelimit turn on.
 //!
-//! gabiond adds them when it replaces that service, so that clients see the same headers as before.
-//! A response has one *status* for each descriptor of the request. The headers are derived from the
-//! finished statuses, as that service derives them. `Process` holds the settings from the
-//! variables.
+//! They are derived from the finished status of each descriptor, as that service derives them, so
+//! that clients see the same headers as before.
 
 use bytes::Bytes;
 

@@ -1,14 +1,11 @@
-//! What the environment variables of envoyproxy/ratelimit, the *reference service*, mean for this
-//! process.
+//! What the environment variables of envoyproxy/ratelimit mean for this process.
 //!
-//! gabiond can replace envoyproxy/ratelimit in a deployment that configures it through the
-//! environment. A variable that has a native counterpart is translated into a *derived* `GABION_*`
-//! variable, and so is validated like any setting. The rest, such as header names and statistics,
-//! become fields of [`Process`].
+//! A variable that has a native counterpart is translated into a `GABION_*` variable, and so is
+//! validated like any setting. The rest, such as header names and statistics, become fields of
+//! [`Process`].
 //!
 //! The variables are read once, and only if the program is called as `ratelimit` or with
-//! `--reference-env`. `Process::apply` adds the derived variables whenever the configuration is
-//! loaded.
+//! `--reference-env`.
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::path::PathBuf;

@@ -1,10 +1,7 @@
-//! The Prometheus page of envoyproxy/ratelimit, the *reference service*, which gabiond serves when
-//! it replaces that service. Existing dashboards then keep working.
+//! The Prometheus page of envoyproxy/ratelimit, built at each scrape from the dotted statistics.
+//! Statistics that map to the same series are added up.
 //!
 //! It uses the classic text format: OpenMetrics would add `_total` to the names of its counters.
-//!
-//! The page is built at each scrape, by mapping the dotted statistics to names with labels.
-//! Statistics that map to the same series are added up.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -1,9 +1,5 @@
-//! The statistics of envoyproxy/ratelimit, the *reference service*, under its dotted names. gabiond
-//! keeps them when it replaces that service, so that existing dashboards keep working.
-//!
-//! Each limit has a [`Series`] of counters, such as `ratelimit.service.rate_limit.NAME.over_limit`.
-//! They only grow. The debug port, the Prometheus page and the statsd client all read them through
-//! [`Stats::counters`].
+//! The statistics of envoyproxy/ratelimit under its dotted names, such as
+//! `ratelimit.service.rate_limit.NAME.over_limit`. They only grow.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};

@@ -1,10 +1,8 @@
-//! Sends the statistics of envoyproxy/ratelimit, the *reference service*, to statsd or DogStatsD,
-//! when gabiond replaces that service.
+//! Sends the statistics of envoyproxy/ratelimit to statsd or DogStatsD.
 //!
 //! A blocking task wakes at each interval, and sends how much each counter has grown since the last
 //! flush. Response times are kept as a histogram, from which a bounded number of timer lines is
-//! drawn. Plain statsd has tags only as suffixes of a name. For DogStatsD, *mogrifiers* are
-//! patterns that move parts of a name into tags.
+//! drawn.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
@@ -27,12 +25,14 @@ const TIMINGS_MAX: u64 = 2_048;
 
 #[derive(Debug)]
 pub(super) struct Statsd {
-    address: (String, u16),
+    host: String,
+    port: u16,
     protocol: Type,
     interval: Duration,
     /// The tags of `EXTRA_TAGS`, which every line gets.
     tags: Labels,
-    /// Set for DogStatsD.
+    /// Patterns that move parts of a name into tags. Set for DogStatsD, since plain statsd has tags
+    /// only as suffixes of a name.
     mogrifiers: Option<Vec<Mapping>>,
 }
 
@@ -66,10 +66,8 @@ impl Statsd {
             return Err(error("STATS_FLUSH_INTERVAL", "it must be longer than 0"));
         }
         Ok(Some(Self {
-            address: (
-                env.text("STATSD_HOST", "localhost"),
-                env.port("STATSD_PORT", 8125)?,
-            ),
+            host: env.text("STATSD_HOST", "localhost"),
+            port: env.port("STATSD_PORT", 8125)?,
             protocol: protocol.unwrap_or(Type::STREAM),
             interval: interval.unwrap_or(Duration::from_secs(10)),
             tags: env.pairs("EXTRA_TAGS")?,
@@ -96,7 +94,7 @@ impl Statsd {
             if let Err(error) = &result
                 && !failing
             {
-                let (host, port) = &self.address;
+                let Self { host, port, .. } = self;
                 tracing::warn!(
                     event = "statsd_unreachable",
                     %error,
@@ -114,7 +112,7 @@ impl Statsd {
     }
 
     fn connect(&self) -> io::Result<Socket> {
-        let mut addresses: Vec<_> = self.address.to_socket_addrs()?.collect();
+        let mut addresses: Vec<_> = (&*self.host, self.port).to_socket_addrs()?.collect();
         // IPv4 is tried first.
         addresses.sort_by_key(std::net::SocketAddr::is_ipv6);
         let mut last_error = io::ErrorKind::NotFound.into();
@@ -143,10 +141,10 @@ impl Statsd {
                 lines.push(self.line(&name, &format!("{added}|c")));
             }
         }
-        let mut added = Vec::new();
+        let mut added = BTreeMap::new();
         for (ms, total) in stats.response_times() {
             let before = sent.times.insert(ms, total).unwrap_or(0);
-            added.push((ms, total - before));
+            added.insert(ms, total - before);
         }
         for timing in sample(&added) {
             lines.push(self.line(RESPONSE_TIME, &timing));
@@ -177,13 +175,13 @@ impl Statsd {
     }
 }
 
-/// Evenly spaced timings out of sorted `(milliseconds, calls)`. They all have one sample rate,
+/// Evenly spaced timings out of a histogram of calls. They all have one sample rate,
 /// because statsd ignores it for the mean and the percentiles.
 ///
 /// For example, 5,000 calls need every third to stay within 2,048 lines. That is rounded up to
 /// every fourth, which gives 1,250 lines with the rate `@0.25`.
-fn sample(histogram: &[(u32, u64)]) -> Vec<String> {
-    let calls: u64 = histogram.iter().map(|(_, calls)| calls).sum();
+fn sample(calls_by_ms: &BTreeMap<u32, u64>) -> Vec<String> {
+    let calls: u64 = calls_by_ms.values().sum();
     // The reciprocal of a power of two is exact.
     let every = calls.div_ceil(TIMINGS_MAX).next_power_of_two();
     let rate = match every {
@@ -193,7 +191,7 @@ fn sample(histogram: &[(u32, u64)]) -> Vec<String> {
     let mut timings = Vec::new();
     // Starting at a half takes the middle call of each group.
     let mut pending = every / 2;
-    for (ms, calls) in histogram {
+    for (ms, calls) in calls_by_ms {
         pending += calls;
         timings.extend((0..pending / every).map(|_| format!("{ms}|ms{rate}")));
         pending %= every;
@@ -237,8 +235,11 @@ fn mogrifiers(env: &mut Env) -> Result<Vec<Mapping>, String> {
 
 #[test]
 fn timings_share_one_rate_and_keep_the_count_and_the_percentiles() {
-    assert_eq!(sample(&[(0, 2), (3, 0), (7, 1)]), ["0|ms", "0|ms", "7|ms"]);
-    let timings = sample(&[(0, 921_600), (5, 92_160), (80, 10_240)]);
+    assert_eq!(
+        sample(&[(0, 2), (3, 0), (7, 1)].into()),
+        ["0|ms", "0|ms", "7|ms"]
+    );
+    let timings = sample(&[(0, 921_600), (5, 92_160), (80, 10_240)].into());
     let lines = |ms| {
         timings
             .iter()

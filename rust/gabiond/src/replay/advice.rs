@@ -4,11 +4,6 @@
 //! The rule's key was named after a log's fields. Adapters have other names for the same attribute,
 //! and most need to be told which header holds it. A [`Key`] is the best guess of those names, and
 //! the configuration has a comment wherever it should be checked.
-//!
-//! `--suggest` reads access logs, and finds a rate and a burst that few clients would have
-//! exceeded. An *adapter* is a way to deploy Gabion: the nginx module, the Envoy module, or gabiond
-//! behind Envoy or a forward-auth proxy. `DryRun::new` renders all of them, and the report prints
-//! the texts.
 
 use serde::Serialize;
 

@@ -1,11 +1,8 @@
-//! Notices that the addresses which a rule counts are those of proxies, from a sample of requests.
+//! Notices that the addresses which a rule counts belong to proxies, from a sample of requests.
 //!
 //! A limit by address is meaningless if the log shows only load balancers. There are two signs:
 //! most requests name another address in `X-Forwarded-For`, or many requests come from very few
 //! addresses.
-//!
-//! `gabiond replay` passes each logged request to `add`, as a *record* of packed attribute values,
-//! and puts the result of `note` in its report.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -3,10 +3,6 @@
 //!
 //! The files are partitioned by key, so all parts of one client are in one file, in time order, and
 //! each file can be added up alone.
-//!
-//! `gabiond replay` runs access logs through rules, and calls `Clients::add` for each rule that a
-//! request meets. Its report then takes the totals from `drain`, to say how many clients a rule
-//! would have denied, and which most often. A `Spool` is one temporary file of records.
 
 use std::collections::HashMap;
 

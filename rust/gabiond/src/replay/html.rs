@@ -1,11 +1,7 @@
 //! Renders a replay's report as one HTML page. It has no scripts and loads nothing.
 //!
-//! Each rule gets two inline SVG bar charts, of its denials over time and of its clients' peaks,
-//! and a table of the most denied clients.
-//!
-//! `gabiond replay --html` writes this page, which shows what rules would have denied in access
-//! logs. A client's *peak* is the smallest limit that would have admitted all its requests, so the
-//! second chart shows how many clients a lower or higher limit would affect.
+//! Each rule gets a table of the most denied clients and two inline SVG bar charts: its denials
+//! over time, and its clients' peaks, which show how many clients another limit would affect.
 
 use super::report::{Report, RuleReport};
 use super::show::{Time, count, number, share};

@@ -1,8 +1,8 @@
 //! The bounds of a replay.
 //!
-//! `gabiond replay` runs access logs through rules, to show what they would have denied. The logs
-//! can be far larger than memory, so these constants cap what is held at once, and say when data
-//! moves to temporary files. Others tune the guesses about log formats and load balancers.
+//! The logs can be far larger than memory, so these constants cap what is held at once, and say
+//! when data moves to temporary files. Others tune the guesses about log formats and load
+//! balancers.
 
 use std::time::Duration;
 

@@ -1,13 +1,10 @@
 //! `gabiond replay`: runs access logs through the decision pipeline, on the logs' own clock, and
-//! reports what one limiter with these rules would have denied.
+//! reports what one limiter with these rules would have denied. It contacts no member.
 //!
-//! `policy` loads the rules, and `log` turns the logs into *records* of the attributes that they
-//! read, in time order. `decide` runs each record through the pipeline and fills a `report`, which
-//! `text` or `html` renders. With `--suggest`, `suggest` first searches for a rate and a burst.
-//! Data that grows with the logs goes to temporary files.
-//!
-//! An operator can thus try a limit on real traffic before enforcing it. The command runs offline,
-//! and contacts no member.
+//! `policy` loads the rules, and `log` yields the logs' requests in time order. `decide` runs each
+//! request through the pipeline and fills a `report`, which `text` or `html` renders. With
+//! `--suggest`, `suggest` first searches for a rate and a burst. Data that grows with the logs goes
+//! to temporary files.
 
 use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};

@@ -1,7 +1,5 @@
-//! Shows the progress of a long run on standard error.
-//!
-//! `gabiond replay` reports after every batch of log lines, and `Progress` drops all but an
-//! occasional report. Nothing appears during the first period, so a short run stays silent.
+//! Shows the progress of a long run on standard error. Nothing appears during the first period, so
+//! a short run stays silent.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::time::Instant;

@@ -1,7 +1,7 @@
 //! Formats log text, numbers and times for reports.
 //!
-//! The terminal and HTML reports of `gabiond replay` share these. Clients choose much of the text
-//! in an access log, so such text passes through `printable` before it is shown.
+//! Clients choose much of the text in an access log, so such text passes through `printable` before
+//! it is shown.
 
 use gabion_observe::sampling::text::is_unprintable;
 

@@ -1,8 +1,5 @@
-//! Records in an unnamed temporary file, for data that grows with the logs.
-//!
-//! `gabiond replay` reads access logs that may not fit in memory. It appends to a `Spool`, and
-//! later reads it from the start, as often as it needs. The system removes the file when it is
-//! closed.
+//! Records in an unnamed temporary file, for data that grows with the logs. The system removes the
+//! file when it is closed.
 //!
 //! A record is stored as its `N` numbers, the length of its bytes, and those bytes. Only this
 //! process reads the file, so numbers are in native byte order.

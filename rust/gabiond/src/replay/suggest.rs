@@ -1,13 +1,12 @@
-//! Finds the smallest token bucket that spares a share of the clients, for
-//! `gabiond replay --suggest`. A client is *spared* if none of its logged requests would have been
-//! denied.
+//! Finds the smallest token bucket that denies no request of a given share of the clients, for
+//! `gabiond replay --suggest`.
 //!
 //! Any rate will do with a large enough burst, so the search needs a second condition: the rate
 //! must refill the burst within [`SUGGESTED_BURST_S`]. It first finds the lowest rate whose
 //! necessary burst meets that condition, and keeps that burst. It then lowers the rate as far as
 //! this burst allows. Neither can then be lowered without raising the other.
 //!
-//! Candidate rates are numbered by *steps*, and searched by bisection. Each trial reads all
+//! Candidate rates are numbered by steps, and searched by bisection. Each trial reads all
 //! arrivals again, and runs a bucket without a limit for every client. The most that such a bucket
 //! ever owes is the burst that its client needs.
 

@@ -1,14 +1,8 @@
-//! A counter table on the logs' clock, whose size follows the live keys and which evicts none.
+//! A counter table on the logs' clock, whose size follows the live keys. A live table has a fixed
+//! size and evicts keys when it is full, which would make a replay inexact.
 //!
-//! When it is half full, the unexpired rows move to a fresh table, a larger one if need be. Rows
-//! that were never used are much cheaper to claim than rows that a scrub has freed.
-//!
-//! A *scrub* is the sweep that frees expired rows. Rows store their time in a few bits that wrap,
-//! so a table must be scrubbed regularly even when it has room.
-//!
-//! `gabiond replay` needs this because a live table has a fixed size and evicts keys when it is
-//! full, which would make the results inexact. It calls `prepare` before each decision. A *row* is
-//! one key's entry, a *charge* adds hits to one row, and an *epoch* is one time bucket of a window.
+//! When the table is half full, the unexpired rows move to a fresh table, a larger one if need be.
+//! Rows that were never used are much cheaper to claim than rows that a scrub has freed.
 
 use std::sync::Arc;
 
@@ -26,8 +20,8 @@ pub(super) struct GrowingTable {
     specs: Vec<SubSpec>,
     /// The table's size.
     bytes: usize,
-    /// Charges that are sure to fit.
-    room: u64,
+    /// How many more rows are sure to fit.
+    spare_rows: u64,
     scrubbed_ns: u64,
     scrub_every_ns: u64,
 }
@@ -61,7 +55,7 @@ impl GrowingTable {
             scrub_every_ns: periods.min().unwrap_or(u64::MAX),
             specs,
             bytes,
-            room: 0,
+            spare_rows: 0,
             scrubbed_ns: 0,
         })
     }
@@ -76,9 +70,9 @@ impl GrowingTable {
             }
         }
         let charges = charges as u64;
-        // Each charge takes at most one row, so the rows are counted only when `room` runs out. A
+        // Each charge takes at most one row, so the rows are counted only when none is spare. A
         // renewed table is at most a quarter full, which keeps renewals rare.
-        if self.room < charges {
+        if self.spare_rows < charges {
             if (self.live() + charges) * 2 > self.rows() {
                 self.renew(now_ns)?;
                 while (self.live() + charges) * 4 > self.rows() {
@@ -86,9 +80,9 @@ impl GrowingTable {
                     self.renew(now_ns)?;
                 }
             }
-            self.room = self.rows() / 2 - self.live();
+            self.spare_rows = self.rows() / 2 - self.live();
         }
-        self.room -= charges;
+        self.spare_rows -= charges;
         Ok(())
     }
 

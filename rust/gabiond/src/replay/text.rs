@@ -1,9 +1,4 @@
-//! Renders the report of `gabiond replay` for a terminal. The HTML page uses the same sentences and
-//! table cells.
-//!
-//! The report says what rules would have denied in access logs. It has a summary, then each rule
-//! with its most denied clients, and last any suggested limit. A client's *peak* is the smallest
-//! limit or burst that would have admitted all its requests.
+//! Renders a replay's report for a terminal. The HTML page uses the same sentences and table cells.
 
 use std::cmp::Reverse;
 

@@ -1,12 +1,8 @@
 //! The fields of Envoy's discovery and rate-limit configuration messages that gabiond uses.
 //!
-//! A configuration serializes to the file format of envoyproxy/ratelimit, so files and xDS
-//! resources go through the same validation.
-//!
-//! Over xDS, a management server pushes rules to gabiond as `RateLimitConfig` resources. The
-//! structs are written out here with the field numbers of the upstream protobuf files, and prost
-//! skips the fields that they lack. `DiscoveryResponse::files` serializes each resource as JSON,
-//! which is also valid YAML.
+//! The structs have the field numbers of the upstream protobuf files, and prost skips the fields
+//! that they lack. A configuration serializes to the file format of envoyproxy/ratelimit, so files
+//! and xDS resources go through the same validation.
 
 use std::fmt::Write as _;
 

@@ -1,9 +1,5 @@
-//! The xDS client's settings, from the environment variables of envoyproxy/ratelimit.
-//!
-//! The client subscribes to a management server that pushes rules. gabiond uses that service's
-//! variables so that it can replace the service in an existing deployment. They are read once, at
-//! the start, and say where the server is, how this process identifies itself (`node`), and how
-//! soon it reconnects.
+//! The xDS client's settings, from the environment variables of envoyproxy/ratelimit. They are read
+//! once, at the start.
 
 use std::time::Duration;
 

@@ -1,8 +1,6 @@
-//! The raw bytes of a list, such as customers and their plans, before they are parsed.
+//! The bytes of a list, before they are parsed.
 //!
-//! A download ends in a `Download` or a `Failure`. Bytes from a file and from a URL both pass
-//! through `unpack`, which decompresses them. The setting `max_size` bounds the unpacked text too,
-//! so that a small archive cannot exhaust memory.
+//! `max_size` bounds the unpacked text too, so that a small archive cannot exhaust memory.
 
 use std::io::Read as _;
 use std::time::Duration;

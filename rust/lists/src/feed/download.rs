@@ -1,15 +1,9 @@
-//! Downloads the list of a *lookup*, such as customers and their plans, with one conditional GET.
-//! spec: lkp-3
+//! Downloads a list with one conditional GET. spec: lkp-3
 //!
-//! The poller calls `get` on the source's own thread whenever a poll is due. That thread has no
-//! async runtime, so each call builds one and blocks on it.
+//! The source's thread has no async runtime, so each download builds a runtime and blocks on it.
 //!
 //! A wrong body would replace a good list, so error statuses, HTML pages and bodies that may be
 //! truncated are refused. At most five redirects are followed, and none from `https` to `http`.
-//!
-//! The server's certificate is checked against `ca_file`, if that is set. A certificate that is
-//! itself in that file may be marked as a CA, as `openssl req -x509` does by default, and then
-//! needs no alternative name.
 
 use std::time::Duration;
 

@@ -1,13 +1,5 @@
-//! Watches the file of a list, so that it is not read while it is being written. spec: lkp-3
-//!
-//! The list is data for a policy, such as customers and their plans, and half a list would give
-//! wrong limits. The thread that follows the file calls `ListFile::check` about every 250 ms, and
-//! reads the file when `ListFile::version` returns a new value.
-//!
-//! A file's *version* is a fingerprint of its metadata. A version counts as complete once two
-//! checks in a row have found it. A file that is replaced by a rename before every check would
-//! never get there, so each new version is kept open. If the next check finds that open file
-//! unchanged, it is read even though another file has taken its path.
+//! Watches the file of a list, so that it is not read while it is being written. Half a list would
+//! give wrong limits. spec: lkp-3
 
 use std::fs::{self, File, Metadata};
 use std::io;
@@ -85,7 +77,11 @@ impl Opened {
     }
 }
 
-/// The state of one watched file.
+/// The state of one watched file, whose version is a fingerprint of its metadata.
+///
+/// A version counts as complete once two checks in a row have found it. A file that is replaced by
+/// a rename before every check would never get there, so each new version is kept open. If the next
+/// check finds that open file unchanged, it is read even though another file has taken its path.
 pub(super) struct ListFile {
     path: PathBuf,
     /// The version that the last check found.

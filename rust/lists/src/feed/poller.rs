@@ -1,15 +1,8 @@
-//! Decides when to poll a URL's server, and saves its last body for all processes. spec: lkp-3
+//! Decides when to poll a list's server, and saves its last body for all processes. spec: lkp-3
 //!
-//! The URL serves the list of one or more *lookups*, such as customers and their plans. The
-//! source's thread calls `Poller::adopt` and `Poller::poll` several times a second. The setting
-//! `every` is the normal interval between two requests.
-//!
-//! The processes of one user, such as nginx's workers, share two files for each URL: the last body,
-//! and a [`Record`] of the last poll. The process that gets their lock polls the server and saves
-//! the result, and the others adopt it. So the server sees one request for each interval, however
-//! many processes there are. If the directory is unusable, each process polls by itself.
-//!
-//! [`Poller::is_due`] has the schedule.
+//! The process that gets the lock polls the server and saves the result, and the other processes of
+//! its user adopt that result. So the server sees one request for each interval, however many
+//! workers nginx has. If the directory is unusable, each process polls by itself.
 
 use std::io;
 use std::time::Duration;

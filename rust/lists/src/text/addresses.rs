@@ -1,12 +1,7 @@
 //! Recognises the ways in which lists write addresses, and converts them to networks.
 //!
-//! The lists are those that a policy matches clients' addresses against, such as block lists. The
-//! parsers of rows call these functions on single fields, and store the result in a *snapshot*,
-//! which is what requests search.
-//!
-//! A snapshot stores only addresses and CIDR networks. Lists also have ranges (`10.0.0.2-10.0.0.7`)
-//! and netmasks (`10.0.0.0 255.255.255.0`), which [`expand`] rewrites. The other functions test
-//! what a field looks like, to choose columns and to warn about keys that cannot match.
+//! A snapshot stores only addresses and CIDR networks, so [`expand`] rewrites ranges
+//! (`10.0.0.2-10.0.0.7`) and netmasks (`10.0.0.0 255.255.255.0`).
 
 use std::net::IpAddr;
 

@@ -1,15 +1,6 @@
 //! Checks keys and values, whatever format they came in, and builds the entries.
 //!
-//! The entries are those of a *lookup*: a list that maps a request's attribute (`from`) to a value,
-//! such as customers to plans. The policy's rules decide what a value must be: a limit, a price, or
-//! a *tier*, which is a name for one of a rule's limits. If rules only test whether a key is listed
-//! (`is_only_tested`), any value will do. A *remark* is a note or a warning that does not refuse
-//! the list.
-//!
-//! The readers of tables and of JSON give each row to a [`Collector`]. It adds the row, leaves it
-//! out with a remark, or rejects it. Parsing goes on after a bad row, since a lookup without a
-//! complete list can use the good ones. A `number` here is that of a line, or of an entry in a JSON
-//! document.
+//! Parsing goes on after a bad row, since a lookup without a complete list can use the good rows.
 
 use gabion_observe::credential::credential_start;
 use gabion_observe::masking::MASK;
@@ -25,7 +16,8 @@ use super::{Account, Format, Parsed, RowError, Unit, addresses};
 const FIRST_ROWS: usize = 3;
 const SHOWN_CHARS: usize = 64;
 
-/// Accumulates the entries, the remarks and the first error of one text.
+/// Accumulates the entries, the remarks and the first error of one text. Its methods take the
+/// `number` of a line, or of an entry in a JSON document.
 pub(super) struct Collector<'f> {
     format: &'f Format,
     builder: Builder,
@@ -130,7 +122,7 @@ impl<'f> Collector<'f> {
         }
     }
 
-    /// Adds a row. A bare key has no `value`; one with an empty value is left out.
+    /// Adds a row. A key alone has no `value`, and a key with an empty value is left out.
     pub(super) fn add(&mut self, number: u32, key: &[u8], value: Option<&[u8]>) {
         if let Err(why) = self.try_add(number, key, value) {
             self.reject(number, why);
@@ -154,8 +146,7 @@ impl<'f> Collector<'f> {
         let value = match value {
             // `NULL` is a missing value too, except in a list whose values no rule reads.
             Some(value) if value.is_empty() || is_null(value) && !format.is_only_tested => {
-                // A price multiplies amounts by *weights*. A key that is left out of those gets the
-                // highest weight, which deserves a warning.
+                // A key without a price gets the highest price, which deserves a warning.
                 let is_price = format.checker.has_weights();
                 self.remark(
                     if is_price {

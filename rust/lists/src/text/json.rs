@@ -1,13 +1,9 @@
 //! Reads a list from a JSON document, or from JSON lines.
 //!
-//! The list is that of a *lookup*, which maps the request's attribute `from` to a value, such as
-//! users to plans. Each key and value goes to a `Collector`, which checks them. A *bare* key has no
-//! value, as in a block list.
+//! The JSONPath in `entries` is applied to the document or to each line. Each node that it selects
+//! is one of these:
 //!
-//! The setting `entries` is a JSONPath, which is applied to the document or to each line. Each node
-//! that it selects is one of these:
-//!
-//! - A string or a number is a bare key.
+//! - A string or a number is a key without a value.
 //! - An object is a row. Its members are named by `key_column` and `column`, or else like `from`
 //!   and the lookup.
 //! - An array has several of either.

@@ -1,9 +1,5 @@
 //! Reads the rows of a list of networks, such as a published block list, that has no header.
 //!
-//! The reader of tables splits each line into fields and calls `NetworkRows::add`, which passes a
-//! key and a value to the `Collector`. `is_only_tested` means that rules only ask whether an
-//! address is listed, so the rows need no values.
-//!
 //! Without names for the columns, each row must show how many of its fields make the key:
 //!
 //! ```text

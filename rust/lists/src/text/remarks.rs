@@ -1,19 +1,14 @@
 //! The notes and warnings about rows that were left out, converted, or may have been misread.
 //!
-//! The rows are those of a *lookup*, a list such as customers and their plans. The parser adds
-//! remarks as it reads, and they end up in an `Account`, which operators see in the log, the status
-//! and a check of the configuration.
-//!
-//! A remark does not refuse a list. A large list can earn the same remark on every row, so
-//! [`Remarks`] writes one message for each kind, with the first row's number and a count of the
-//! others.
+//! A large list can earn the same remark on every row, so each kind gets one message, with the
+//! first row's number and a count of the others.
 
 use std::collections::BTreeMap;
 
 use super::{Account, Unit};
 
-/// A kind of remark; [`Remark::text`] says what each means. The order matters: messages are written
-/// in it, and the kinds from `BeforeHeader` on are warnings rather than notes.
+/// A note or a warning about a row, which does not refuse the list. [`Remark::text`] says what each
+/// means. Messages are written in this order, and the kinds from `BeforeHeader` on are warnings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Remark {
     InferredHeader,

@@ -1,13 +1,8 @@
 //! Splits a text into lines, and lines into fields.
 //!
-//! The text is a list that an operator supplies, such as customers and their plans. It may be typed
-//! by hand or exported from a spreadsheet, so the splitting tolerates comments, invisible spaces
-//! and any kind of line end. Other modules decide what the fields mean.
-//!
-//! [`Lines`] yields the lines that are not blank. A line becomes a [`Row`] either at blanks, as in
-//! `key value`, or through [`Csv`], which knows quoting and fields that span lines. Everything
-//! works on bytes, since a list need not be UTF-8, and reuses its buffers, since a list can be very
-//! long.
+//! A list may be typed or exported from a spreadsheet, so the splitting tolerates comments,
+//! invisible spaces and any kind of line end. Everything works on bytes, since a list need not be
+//! UTF-8, and reuses its buffers, since a list can be very long.
 
 use std::ops::Range;
 

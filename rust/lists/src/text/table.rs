@@ -1,18 +1,9 @@
 //! Reads a list that is not JSON, line by line. spec: lkp-5
 //!
-//! The list is that of a *lookup*, which maps keys to values, such as customers to plans. `Format`
-//! has what the policy expects: whether the keys are networks, whether the values are limits or
-//! prices (*weights*), and whether rules only test that a key is listed (`is_only_tested`). Each
-//! row goes to the `Collector`, which can add a *remark*: a note or a warning that does not refuse
-//! the list.
-//!
-//! Comments, titles and repeated headers are skipped, and every other line is split into a row. The
-//! row's key and value are then found in one of three ways: by the columns of the header, by
-//! [`NetworkRows`] in a list of networks without a header, or else as the first and the second
-//! field.
-//!
-//! Much of the code catches rows that would parse but mean something else, such as a limit of
-//! `5,000` in a table with commas.
+//! A row's key and value are found by the columns of the header, by [`NetworkRows`] in a list of
+//! networks without a header, or else as the first and the second field. Much of the code catches
+//! rows that would parse but mean something else, such as a limit of `5,000` in a table with
+//! commas.
 
 use super::Format;
 use super::addresses;

@@ -1,9 +1,5 @@
-//! Verifies the certificate of an HTTPS server from which Gabion downloads a list (a *lookup*), or
-//! to which it posts events. spec: lkp-3
-//!
-//! The client trusts the certificates in `ca_file`, or else the system's roots. Unlike plain
-//! rustls, it also accepts the self-signed certificate that `openssl req -x509` makes, if `ca_file`
-//! has that very certificate.
+//! Verifies the certificate of an HTTPS server, against `ca_file` or else the system's roots. spec:
+//! lkp-3
 
 use std::path::Path;
 use std::sync::Arc;

@@ -22,24 +22,36 @@ use super::{Fallible, MEMBERS};
 const SEED: u64 = 1;
 pub(super) const SCRAPER: &str = "scraper";
 
+/// A simulated user, and its number of requests in one round.
+struct User {
+    name: &'static str,
+    requests: u32,
+}
+
+impl User {
+    const fn new(name: &'static str, requests: u32) -> Self {
+        Self { name, requests }
+    }
+}
+
 /// The users, with their requests in the round that is reported.
-const OPENING: [(&str, u32); 5] = [
-    ("alice", 24),
-    ("bob", 9),
-    ("carol", 30),
-    ("dave", 15),
-    (SCRAPER, 450),
+const OPENING: [User; 5] = [
+    User::new("alice", 24),
+    User::new("bob", 9),
+    User::new("carol", 30),
+    User::new("dave", 15),
+    User::new(SCRAPER, 450),
 ];
 const OPENING_TIME: Duration = Duration::from_secs(3);
 
 /// Each later round. A customer makes at most 60 requests a minute, and so stays within the limit
 /// even in the minute of the opening round.
-const STEADY: [(&str, u32); 5] = [
-    ("alice", 3),
-    ("bob", 1),
-    ("carol", 4),
-    ("dave", 2),
-    (SCRAPER, 60),
+const STEADY: [User; 5] = [
+    User::new("alice", 3),
+    User::new("bob", 1),
+    User::new("carol", 4),
+    User::new("dave", 2),
+    User::new(SCRAPER, 60),
 ];
 const STEADY_TIME: Duration = Duration::from_secs(4);
 
@@ -92,21 +104,17 @@ impl Traffic {
     }
 
     /// Spreads the users' requests evenly over `time`.
-    async fn round(
-        &mut self,
-        users: &[(&'static str, u32)],
-        time: Duration,
-    ) -> Fallible<Vec<Tally>> {
+    async fn round(&mut self, users: &[User], time: Duration) -> Fallible<Vec<Tally>> {
         let mut tallies = Vec::new();
         // One entry for each request, with its user's index. They are drawn in random order.
         let mut senders = Vec::new();
-        for (index, (user, requests)) in users.iter().enumerate() {
+        for (index, user) in users.iter().enumerate() {
             tallies.push(Tally {
-                user,
+                user: user.name,
                 sent: [0; MEMBERS],
                 admitted: [0; MEMBERS],
             });
-            senders.extend((0..*requests).map(|_| index));
+            senders.extend((0..user.requests).map(|_| index));
         }
         let mut ticks = ticks(time / u32::try_from(senders.len())?);
         while !senders.is_empty() {

@@ -1,11 +1,8 @@
 //! `gabiond denied --day`: prints the cluster's history of the last day as up to three tables.
 //!
-//! The first has *spells*, each a period in which one rule denied, delayed or banned one key. The
-//! second has events, such as reloads and manual bans. The third has *gaps*, which name the members
-//! whose history is incomplete, and why.
-//!
-//! The `denied` command fetches the history, a `Past`, from a running member's admin API, and calls
-//! `text` unless JSON was asked for.
+//! The first has the periods in which one rule denied, delayed or banned one key. The second has
+//! events, such as reloads and manual bans. The third names the members whose history is
+//! incomplete, and why.
 
 use std::fmt::Write as _;
 

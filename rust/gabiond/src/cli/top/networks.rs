@@ -1,9 +1,8 @@
 //! The part of `gabiond top` that lists the busiest networks, each with its ban or the command that
 //! bans it.
 //!
-//! Members estimate the requests of each client network from samples. `top` fetches the cluster's
-//! merged list and its bans from the admin API, and calls `part` for each screen. A member may
-//! contribute no samples, as when it does not answer, so such members are named below the table.
+//! The requests of each network are estimated from samples. A member may contribute no samples, as
+//! when it does not answer, so such members are named below the table.
 
 use std::fmt::Write as _;
 

@@ -1,18 +1,9 @@
-//! Finds a request's attributes among the fields of a log line, and packs them into a record.
+//! Finds the attributes that rules read among the fields of a log line.
 //!
 //! Fields have the names of nginx's variables, or of JSON keys. Names are compared without case and
-//! punctuation, so `remote_addr` is also `remoteAddr`, and `client_ip` is also `client.ip`.
-//!
-//! A *field* is a value as a log has it, and an *attribute* is one that rules read. Each attribute
-//! has a list of candidate fields, and takes the first that a line fills. The work has three steps:
-//!
-//! 1. [`Attributes::new`] gives every candidate field a *slot*, an index into an array.
-//! 2. A parser fills the slots from one line.
-//! 3. [`Attributes::pack`] extracts each attribute, such as the path of a request line, and appends
-//!    it to the *record*, which later stages read with [`unpack`].
-//!
-//! This is how `gabiond replay` applies the same rules to the access logs of many servers. The
-//! option `--bind ATTRIBUTE=FIELD` replaces the guesses below.
+//! punctuation, so `remote_addr` is also `remoteAddr`, and `client_ip` is also `client.ip`. Each
+//! attribute has a list of candidate fields, and takes the first that a line fills. The option
+//! `--bind ATTRIBUTE=FIELD` replaces that list.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -199,27 +190,29 @@ pub(super) fn significant(name: &str) -> impl Iterator<Item = u8> + '_ {
     bytes.map(|byte| byte.to_ascii_lowercase())
 }
 
+/// The position of a wanted field in the array that a parser fills from each line.
+pub(super) type FieldIndex = usize;
+
 /// The attributes that a policy reads, and where a log has them.
 pub(in crate::replay) struct Attributes {
-    /// The fields that are wanted, sorted. A parser fills one slot for each.
+    /// The fields that are wanted, sorted. A [`FieldIndex`] is a position in this list.
     fields: Vec<Vec<u8>>,
-    /// For the time and then each attribute, the slots that may hold it.
+    /// For the time and then each attribute, the fields that may hold it.
     sources: Vec<Vec<Source>>,
 }
 
-/// A [`Candidate`], by its field's slot.
+/// A [`Candidate`], by its field's index.
 struct Source {
-    slot: usize,
+    index: FieldIndex,
     part: Part,
 }
 
 impl Source {
-    /// Finds the candidate's slot, which is its field's position among `sorted_fields`.
     fn new(candidate: &Candidate<'_>, sorted_fields: &[Vec<u8>]) -> Self {
-        let slot = sorted_fields
+        let index = sorted_fields
             .partition_point(|field| field.iter().copied().lt(significant(candidate.field)));
         Self {
-            slot,
+            index,
             part: candidate.part,
         }
     }
@@ -246,12 +239,12 @@ impl Attributes {
         Self { fields, sources }
     }
 
-    pub(super) fn slots(&self) -> usize {
+    pub(super) fn field_count(&self) -> usize {
         self.fields.len()
     }
 
-    /// The slot of a wanted field, by its [`significant`] bytes.
-    pub(super) fn slot(&self, name: &[u8]) -> Option<usize> {
+    /// The index of a wanted field, by its [`significant`] bytes.
+    pub(super) fn index_of(&self, name: &[u8]) -> Option<FieldIndex> {
         self.fields.binary_search_by(|f| f[..].cmp(name)).ok()
     }
 
@@ -261,9 +254,9 @@ impl Attributes {
         Some(time)
     }
 
-    /// Whether the field in this slot is the first choice for an attribute.
-    pub(super) fn prefers(&self, slot: usize) -> bool {
-        self.sources.iter().any(|sources| sources[0].slot == slot)
+    /// Whether this field is the first choice for an attribute.
+    pub(super) fn prefers(&self, index: FieldIndex) -> bool {
+        self.sources.iter().any(|sources| sources[0].index == index)
     }
 
     /// Whether a line has any of the attributes.
@@ -273,7 +266,8 @@ impl Attributes {
             .any(|sources| first(sources, fields).is_some())
     }
 
-    /// Appends the length and value of each attribute. An absent one is empty.
+    /// Appends the length and value of each attribute to `record`, which is all that later stages
+    /// keep of a line. An absent attribute is empty.
     pub(super) fn pack(&self, fields: &[&[u8]], record: &mut Vec<u8>) {
         for sources in &self.sources[1..] {
             let (field, part) = first(sources, fields).unwrap_or((b"", Part::Whole));
@@ -299,7 +293,7 @@ pub(in crate::replay) fn unpack(mut record: &[u8]) -> impl Iterator<Item = &[u8]
 fn first<'l>(sources: &[Source], fields: &[&'l [u8]]) -> Option<(&'l [u8], Part)> {
     let mut values = sources
         .iter()
-        .map(|source| (fields[source.slot], source.part));
+        .map(|source| (fields[source.index], source.part));
     values.find(|(value, _)| !matches!(*value, [] | b"-"))
 }
 

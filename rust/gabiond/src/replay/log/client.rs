@@ -1,16 +1,12 @@
 //! Puts the client that a proxy has logged in the place of its peer, as nginx's realip module does.
+//! Behind a load balancer, a replay would otherwise count all clients as one.
 //!
-//! Caddy logs it as `request.client_ip`. Traefik logs the `X-Forwarded-For` of a trusted peer, as
-//! `ClientHost` or at the start of the common format.
-//!
-//! The *peer* is the address that connected to the proxy. Behind a load balancer that is the
-//! balancer, so `gabiond replay` would count all clients as one. The parser therefore calls
-//! `LoggedClient::apply` on each line, before the attributes are extracted. A line's fields are in
-//! an array, and a *slot* is the index of one field.
+//! Caddy logs the client as `request.client_ip`. Traefik logs the `X-Forwarded-For` of a trusted
+//! peer, as `ClientHost` or at the start of the common format.
 
 use std::net::IpAddr;
 
-use super::attributes::{Attributes, last_hop, significant};
+use super::attributes::{Attributes, FieldIndex, last_hop, significant};
 
 /// The fields that [`LoggedClient`] reads and writes. No log has `logged_hops`: it receives the
 /// forwarded addresses that Traefik has logged.
@@ -34,8 +30,8 @@ pub(in crate::replay) enum ClientFrom {
 
 pub(super) struct LoggedClient {
     from: ClientFrom,
-    /// The slot of each of the [`FIELDS`].
-    slots: [usize; FIELDS.len()],
+    /// The index of each of the [`FIELDS`].
+    indexes: [FieldIndex; FIELDS.len()],
     /// Whether any request has had its peer replaced by another address.
     has_replaced: bool,
 }
@@ -48,13 +44,13 @@ pub(super) fn first_address(list: &[u8]) -> Option<&[u8]> {
 
 impl LoggedClient {
     pub(super) fn new(from: ClientFrom, attributes: &Attributes) -> Self {
-        let slots = FIELDS.map(|name| {
-            let slot = attributes.slot(&Vec::from_iter(significant(name)));
-            slot.expect("these fields are always wanted")
+        let indexes = FIELDS.map(|name| {
+            let index = attributes.index_of(&Vec::from_iter(significant(name)));
+            index.expect("these fields are always wanted")
         });
         Self {
             from,
-            slots,
+            indexes,
             has_replaced: false,
         }
     }
@@ -62,7 +58,7 @@ impl LoggedClient {
     /// Whether a peer was replaced, and an attribute reads that field first. The report then says
     /// so.
     pub(super) fn was_used(&self, attributes: &Attributes) -> bool {
-        let [address, ..] = self.slots;
+        let [address, ..] = self.indexes;
         self.has_replaced && attributes.prefers(address)
     }
 
@@ -75,7 +71,7 @@ impl LoggedClient {
             traefik_hops,
             traefik_peer,
             hops,
-        ] = self.slots;
+        ] = self.indexes;
         // A list in the place of the address is Traefik's `X-Forwarded-For`.
         if fields[address].contains(&b',') {
             fields[hops] = fields[address];
@@ -93,7 +89,7 @@ impl LoggedClient {
             return;
         };
         if !self.has_replaced {
-            let peers = [address, caddy_peer, traefik_peer].map(|slot| fields[slot]);
+            let peers = [address, caddy_peer, traefik_peer].map(|index| fields[index]);
             self.has_replaced = peers
                 .into_iter()
                 .any(|peer| !peer.is_empty() && last_hop(peer) != last_hop(client));

@@ -4,17 +4,13 @@
 //! brace, or follows the columns of an earlier W3C header. Otherwise its first words select one of
 //! the templates below, which are written as nginx's `log_format`. The last resort is Caddy's
 //! console format.
-//!
-//! `gabiond replay` calls `Parser::parse` for each line. Splitting fills an array with one *slot*
-//! for each field that the rules may need. The attributes that the rules read are then packed into
-//! a *record*, which is all that later stages keep of the line.
 
 use std::net::IpAddr;
 
 use memchr::memmem;
 use smallvec::{SmallVec, smallvec};
 
-use super::attributes::{Attributes, significant};
+use super::attributes::{Attributes, FieldIndex, significant};
 use super::client::{ClientFrom, LoggedClient, first_address};
 use super::json;
 use super::template::{Template, format_string};
@@ -52,20 +48,20 @@ pub(super) const ENVOY_NAME: &str = "Envoy's default";
 /// Names for `--log-format` of formats that are recognised anyway.
 const BUILT_IN: [&str; 5] = ["common", "combined", "vhost_combined", "envoy", "json"];
 
-/// The values of one line, by the slots of [`Attributes`].
+/// The values of one line, each at its [`FieldIndex`].
 type Fields<'l> = SmallVec<[&'l [u8]; 64]>;
 
-/// The slot of each column that a W3C header names, if it is wanted.
-pub(super) struct Columns(Vec<Option<usize>>);
+/// For each column that a W3C header names, its field, if that is wanted.
+pub(super) struct Columns(Vec<Option<FieldIndex>>);
 
 impl Columns {
     fn split<'l>(&self, line: &'l [u8], fields: &mut [&'l [u8]]) -> Option<()> {
         let separator = if line.contains(&b'\t') { b'\t' } else { b' ' };
         let mut values = line.split(|byte| *byte == separator);
-        for slot in &self.0 {
+        for index in &self.0 {
             let value = values.next()?;
-            if let Some(slot) = slot {
-                fields[*slot] = value;
+            if let Some(index) = index {
+                fields[*index] = value;
             }
         }
         // A line with more values than columns probably has a prefix, such as a container
@@ -196,10 +192,10 @@ impl Parser {
     /// The columns of a W3C `#Fields` header.
     pub(super) fn columns(&self, names: &[u8]) -> Columns {
         let names = String::from_utf8_lossy(names);
-        let slots = names
+        let indexes = names
             .split_whitespace()
-            .map(|name| self.attributes.slot(&Vec::from_iter(significant(name))));
-        Columns(slots.collect())
+            .map(|name| self.attributes.index_of(&Vec::from_iter(significant(name))));
+        Columns(indexes.collect())
     }
 
     /// The built-in format that a line of text seems to have, and its name.
@@ -246,7 +242,7 @@ impl Parser {
         }
         let text;
         let attributes = &self.attributes;
-        let fields: &mut Fields = &mut smallvec![&b""[..]; attributes.slots()];
+        let fields: &mut Fields = &mut smallvec![&b""[..]; attributes.field_count()];
         let mut time = None;
         let format = if let Some(given) = &self.given {
             given.split(line, fields)?;
@@ -270,7 +266,7 @@ impl Parser {
         let time = time.or_else(|| attributes.time(fields))?;
         let time_ns = self.times.parse(time).or_else(|| {
             // W3C has the day and the time of day in two fields.
-            let date = fields[attributes.slot(b"date")?];
+            let date = fields[attributes.index_of(b"date")?];
             self.times.parse(&[date, b" ", time].concat())
         })?;
         // A proxy may have logged the real client, which then replaces the peer's address.

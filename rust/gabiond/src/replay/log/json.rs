@@ -1,9 +1,7 @@
-//! Splits a line of JSON into fields. A nested field's name starts with its parent's.
+//! Splits a line of JSON into fields. Values are slices of the line, and are unescaped later.
 //!
-//! `gabiond replay` uses this for access logs with one object per line. `fields` is an array with a
-//! *slot* for each field that the rules may need, and other keys are ignored. Names are compared
-//! without case and punctuation, so `{"request": {"remote_ip": ...}}` fills the slot of
-//! `request.remote_ip`. Values are slices of the line, and are unescaped later.
+//! A nested field's name starts with its parent's, so `{"request": {"remote_ip": ...}}` gives the
+//! field `request.remote_ip`.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +13,7 @@ use crate::replay::limits::JSON_DEPTH;
 
 type Object<'l> = BTreeMap<&'l str, &'l RawValue>;
 
-/// Fills the slots of `fields`, unless the line is something other than a request.
+/// Fills `fields`, unless the line is something other than a request.
 pub(super) fn split<'l>(
     line: &'l str,
     attributes: &Attributes,
@@ -47,7 +45,7 @@ fn repeats_requests(logger: &str) -> bool {
     logger.starts_with("http.log.error") || logger.starts_with("http.handlers.")
 }
 
-/// Fills the slots from an object and those nested in it. `name` is the name of the object itself.
+/// Fills `fields` from an object and those nested in it. `name` is the name of the object itself.
 fn fill<'l>(
     object: &Object<'l>,
     name: &mut Vec<u8>,
@@ -64,10 +62,10 @@ fn fill<'l>(
             if let Ok(nested) = serde_json::from_str(value) {
                 fill(&nested, name, depth + 1, attributes, fields);
             }
-        } else if let Some(slot) = attributes.slot(name)
+        } else if let Some(index) = attributes.index_of(name)
             && value != "null"
         {
-            fields[slot] = text(value);
+            fields[index] = text(value);
         }
     }
 }

@@ -1,11 +1,5 @@
-//! Reads the lines of one log, where a line's meaning can depend on those before it: the pieces of
-//! a long line, and the columns that a W3C header names.
-//!
-//! A *wrapper* is what a container runtime, journald or syslog puts around a program's line.
-//! Wrappers can be nested, and a runtime splits a long line into pieces that must be joined again.
-//!
-//! `gabiond replay` keeps one `Lines` for each open access log. It removes the wrappers, and has
-//! the `Parser` pack the request's attributes into a *record*.
+//! Reads the lines of one log, where a line's meaning can depend on the lines before it: the pieces
+//! of a long line that a container runtime has split, and the columns that a W3C header names.
 
 use super::format::{Columns, Parser};
 use super::wrapper;

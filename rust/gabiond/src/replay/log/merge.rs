@@ -1,9 +1,8 @@
-//! Merges the access logs of `gabiond replay` into one sequence of requests in time order.
+//! Merges access logs into one sequence of requests in time order.
 //!
 //! A rate limiter needs a clock that never goes back, but logs overlap, and their lines are not
-//! quite in order. Each line is parsed into a time and a *record* of the attributes that the rules
-//! read. Requests then wait in `Pending`, grouped by second, and each second is sorted when it is
-//! passed on.
+//! quite in order. So requests wait in `Pending`, grouped by second, and each second is sorted when
+//! it is passed on.
 //!
 //! A few logs are read side by side. A second is passed on once every log has gone beyond it by the
 //! allowance of `--reorder`. With an allowance of 60 s and the slowest log at 12:05:00, all seconds

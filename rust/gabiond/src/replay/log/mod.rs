@@ -4,10 +4,6 @@
 //! `wrapper` unwrap it, `format` splits it with `template` or `json`, and `attributes` packs what
 //! the rules read into a record. `merge` and `pending` put the records in order, and `skipped`
 //! accounts for the other lines.
-//!
-//! This is the input side of `gabiond replay`, which uses it through `Logs::open` and `Logs::read`.
-//! A *wrapper* is what a container runtime or syslog puts around a line, and a *record* is the
-//! packed attribute values of one request.
 
 mod attributes;
 mod client;

@@ -1,13 +1,10 @@
-//! Requests that wait to be put in time order, grouped by second: in memory, or in sorted runs in
-//! one temporary file.
+//! Requests that wait to be put in time order, grouped by second: in memory, or in one temporary
+//! file.
 //!
 //! The file is an external merge sort. Whenever memory fills up, its seconds are appended in order
-//! as one *run*, with a *block* for each second. A heap of the runs' next blocks then yields the
-//! seconds in order. Requests within a second are sorted later, by the caller.
-//!
-//! `gabiond replay` needs this to merge access logs that may not fit in memory. A request's
-//! *record* is its packed attributes, which are opaque here. The file never outlives the process,
-//! so its numbers are in native byte order.
+//! as one sorted run, with a block for each second. A heap of the runs' next blocks then yields the
+//! seconds in order. Requests within a second are sorted later, by the caller. The file never
+//! outlives the process, so its numbers are in native byte order.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

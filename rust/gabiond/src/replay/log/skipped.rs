@@ -3,9 +3,6 @@
 //! A limit that is chosen from part of the traffic may be too low. So the report warns, and
 //! `--suggest` refuses, if more than [`DROPPED_PERCENT`] of the requests were lost. Lines that do
 //! not resemble a request, such as those of nginx's error log, do not count for that.
-//!
-//! `gabiond replay` calls `Skipped::add` for each line of an access log that it cannot use, and
-//! prints the notes in its report.
 
 use std::collections::BTreeMap;
 

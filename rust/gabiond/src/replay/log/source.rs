@@ -1,9 +1,7 @@
 //! One log: a file or standard input, plain, gzip or zstd, read as lines of bounded length.
 //!
-//! This is the first stage of `gabiond replay`. `expand` turns the command line's paths into a list
-//! of access logs, and a `Source` reads one of them. Compression is recognised by the first bytes
-//! rather than the file's name, so it also works in a pipe. A read error ends the log but not the
-//! replay, and is kept for the report.
+//! Compression is recognised by the first bytes rather than the file's name, so it also works in a
+//! pipe. A read error ends the log but not the replay, and is kept for the report.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

@@ -3,16 +3,12 @@
 //! A format is variables with literal text between them, as in `$remote_addr [$time_local]`. Each
 //! variable's value runs up to the next occurrence of the text that follows it. There is no
 //! backtracking.
-//!
-//! `gabiond replay` uses templates for `--log-format` and for its built-in text formats. `split`
-//! stores the values that the rules may need in an array, in which a *slot* is the index of one
-//! field.
 
 use std::sync::LazyLock;
 
 use regex::Regex;
 
-use super::attributes::{Attributes, significant};
+use super::attributes::{Attributes, FieldIndex, significant};
 
 /// `$name` or `${name}`. A following `$is_args$args` counts as part of the same variable.
 static VARIABLE: LazyLock<Result<Regex, regex::Error>> =
@@ -29,7 +25,7 @@ pub(super) struct Template {
 
 struct Variable {
     /// Set if the field is wanted.
-    slot: Option<usize>,
+    index: Option<FieldIndex>,
     /// The text up to the next variable.
     after: Vec<u8>,
     /// How often that text occurs inside a value, as the spaces of an unquoted request line do.
@@ -64,7 +60,7 @@ impl Variable {
 
 impl Template {
     /// Compiles a format, of whose last variables a line may lack `optional`. `attributes` gives
-    /// the slot of each wanted field, by its name without case and punctuation (`significant`).
+    /// the index of each wanted field, by its name without case and punctuation (`significant`).
     pub(super) fn new(
         text: &str,
         optional: usize,
@@ -77,7 +73,7 @@ impl Template {
         for (captures, after) in pattern.captures_iter(text).zip(literals) {
             let name = &captures[1];
             variables.push(Variable {
-                slot: attributes.slot(&Vec::from_iter(significant(name))),
+                index: attributes.index_of(&Vec::from_iter(significant(name))),
                 after: after.into(),
                 ends_at_quote: optional > 0 && after == "\" \"",
                 // `01/Mar/2026:12:00:08 +0000` has one space, and `GET / HTTP/1.1` has two.
@@ -101,7 +97,7 @@ impl Template {
         })
     }
 
-    /// Fills the slots of `fields`, or returns `None` if the line does not fit. Text after the
+    /// Fills `fields`, or returns `None` if the line does not fit. Text after the
     /// template's end is ignored.
     pub(super) fn split<'l>(&self, line: &'l [u8], fields: &mut [&'l [u8]]) -> Option<()> {
         let mut rest = match &self.prefix[..] {
@@ -122,8 +118,8 @@ impl Template {
                 }
                 None => return None,
             };
-            if let Some(slot) = variable.slot {
-                fields[slot] = &rest[..length];
+            if let Some(index) = variable.index {
+                fields[index] = &rest[..length];
             }
             let Some(end) = end else { break };
             rest = &rest[end + after.len()..];

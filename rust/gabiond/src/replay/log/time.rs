@@ -1,7 +1,5 @@
-//! Parses timestamps: the Common Log Format's, ISO 8601, Go's, and Unix time.
-//!
-//! `gabiond replay` decides each request at the time that its access log gives. Logs do not say
-//! which format they use, so it is recognised from the text.
+//! Parses timestamps: the Common Log Format's, ISO 8601, Go's, and Unix time. Logs do not say which
+//! format they use, so it is recognised from the text.
 
 use jiff::tz::Offset;
 use jiff::{Timestamp, civil};

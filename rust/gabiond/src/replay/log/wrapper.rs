@@ -1,8 +1,5 @@
-//! Takes off what container runtimes, journald and syslog put around a program's line.
-//!
-//! Access logs often reach `gabiond replay` through such a *wrapper*, which adds a prefix or puts
-//! the line inside a JSON object. `inner` removes one wrapper. The caller, `lines`, repeats that
-//! for nested wrappers, and joins the pieces of a line that a runtime has split.
+//! Takes off what container runtimes, journald and syslog put around a program's line: a prefix, or
+//! a JSON object.
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
