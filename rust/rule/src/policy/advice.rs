@@ -173,6 +173,13 @@ fn row<'t>(table: &[(&str, &'t str)], section: &str) -> Option<&'t str> {
 
 /// The error for a `node` at `path` that is not of the `wanted` kind.
 pub(super) fn wrong_shape(path: &str, node: &Node, wanted: &str) -> String {
+    if path.is_empty() && node.is_null() {
+        return format!("the file is empty; {wanted} is expected");
+    }
+    // YAML needs a plain space after a colon, so it has read the intended mapping as one text.
+    if wanted == "a mapping" && node.as_text().is_some_and(|text| text.contains(":\u{a0}")) {
+        return "a no-break space (U+00A0) follows the colon; use a plain space".to_owned();
+    }
     let message = format!("expected {wanted}, found {}", node.kind());
     let section = section_of(path);
     let Some(form) = row(FORMS, &section) else {

@@ -27,6 +27,8 @@ use crate::spec::{DescriptorSpec, RuleSpec};
 
 mod advice;
 pub(crate) mod attributes;
+pub(crate) mod cursor;
+mod de;
 pub(crate) mod error;
 mod export;
 mod flags;
@@ -34,10 +36,12 @@ pub(crate) mod lookup;
 pub(crate) mod print;
 pub(crate) mod reader;
 pub mod toml;
+pub mod values;
 mod vocabulary;
 pub mod yaml;
 
 pub use attributes::attributes_to_yaml;
+pub use de::keys_of;
 pub use error::PolicyError;
 pub use export::{flags_to_yaml, policy_to_yaml, to_yaml};
 pub use flags::{FlagSpec, declared};

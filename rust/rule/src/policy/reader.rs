@@ -1,19 +1,22 @@
-//! Typed access to a parsed document's mappings.
+//! Collects the errors of a document, and shares one mapping among the structs that read it.
 //!
-//! Reading continues after an error, so that one run reports up to `MAX_REPORTED_ERRORS`, each with
-//! its position. An unknown key is reported with the key that was probably meant.
+//! One run reports up to `MAX_REPORTED_ERRORS`, each with its position.
 
 use std::cell::RefCell;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use serde::Deserialize;
+
 use super::advice;
+use super::cursor::Cursor;
+use super::de::keys_of;
 use super::error::{PolicyError, note_omitted};
-use super::yaml::{Node, Pos, Value, nearest};
-use crate::duration::{DurationText, parse_duration_ns, shorten};
+use super::values;
+use super::yaml::{Node, Pos, nearest};
+use crate::duration::shorten;
 use crate::error::Place;
 use crate::limits::MAX_REPORTED_ERRORS;
-use crate::scalar::{is_digits, parse_bool, parse_size_bytes};
 
 /// Collects the errors in one file. All readers of the document share it by reference.
 #[derive(Debug)]
@@ -102,6 +105,10 @@ impl Problems {
         self.accepted.borrow().clone()
     }
 
+    pub(super) fn set_accepted_keys(&self, keys: &[&'static str]) {
+        self.accepted.replace(keys.to_vec());
+    }
+
     /// Whether nothing was reported.
     pub fn is_empty(&self) -> bool {
         self.found.borrow().is_empty()
@@ -120,10 +127,7 @@ impl Problems {
 /// [`MapReader::finish`] reports the keys that were not read.
 #[derive(Debug)]
 pub struct MapReader<'d, 'p> {
-    node: &'d Node,
-    /// The key path of the mapping, such as `limits[0]`.
-    path: String,
-    problems: &'p Problems,
+    cursor: Cursor<'d, 'p>,
     /// Every key that a getter has asked for, present or not. `finish` accepts only these keys, and
     /// suggests corrections from them.
     known: Vec<&'static str>,
@@ -134,61 +138,78 @@ impl<'d, 'p> MapReader<'d, 'p> {
     /// error and returns `None` if `node` is not a mapping.
     pub fn new(node: &'d Node, path: &str, problems: &'p Problems) -> Option<Self> {
         if node.as_map().is_none() {
-            let message = match (&node.value, path) {
-                (Value::Null, "") => "the file is empty; a mapping is expected".to_owned(),
-                // YAML needs a plain space after a colon, so it has read the intended mapping as
-                // one text.
-                (Value::Text(text), _) if text.contains(":\u{a0}") => {
-                    "a no-break space (U+00A0) follows the colon; use a plain space".to_owned()
-                }
-                _ => advice::wrong_shape(path, node, "a mapping"),
-            };
-            problems.at(node.pos, path, message);
+            problems.expected(node, path, "a mapping");
             return None;
         }
         Some(MapReader {
-            node,
-            path: path.to_owned(),
-            problems,
+            cursor: Cursor::new(node, path.to_owned(), problems),
             known: Vec::new(),
         })
     }
 
     /// Where the mapping starts.
     pub fn pos(&self) -> Pos {
-        self.node.pos
+        self.cursor.node.pos
     }
 
     /// Path of the mapping, empty for the document.
     pub fn path(&self) -> &str {
-        &self.path
+        &self.cursor.path
     }
 
     /// Path of a key of this mapping, as messages print it.
     pub fn path_of(&self, key: &str) -> String {
-        if self.path.is_empty() {
-            key.to_owned()
-        } else {
-            format!("{}.{key}", self.path)
-        }
+        self.cursor.path_of(key)
     }
 
-    /// Reports an error at a key's value, or at the mapping if the key is absent.
+    /// Reports an error at a key's value, or at the mapping if the key is absent. Dots reach
+    /// further down, as in `gossip.bind`.
     pub fn problem(&self, key: &str, message: impl Into<String>) {
-        let pos = self.node.get(key).map_or(self.node.pos, |node| node.pos);
-        self.problems.at(pos, &self.path_of(key), message);
+        self.cursor.follow(key).report(message);
+    }
+
+    /// Reads the keys that the struct `T` has, and leaves the others for later calls. Returns `None`
+    /// after reporting an error.
+    pub fn fields<T: Deserialize<'d>>(&mut self) -> Option<T> {
+        self.known.extend(keys_of::<T>());
+        let shared = Cursor {
+            is_shared: true,
+            ..self.cursor.clone()
+        };
+        shared.read()
+    }
+
+    /// Reads one key. Returns `None` if it is absent, or after reporting an error.
+    pub fn value<T: Deserialize<'d>>(&mut self, key: &'static str) -> Option<T> {
+        self.node(key)?;
+        self.cursor.key(key).read()
+    }
+
+    /// Converts the text of a key with `parse`, and reports its error.
+    fn parsed<T>(
+        &mut self,
+        key: &'static str,
+        parse: impl FnOnce(&str) -> Result<T, String>,
+    ) -> Option<T> {
+        match parse(self.text(key)?) {
+            Ok(value) => Some(value),
+            Err(message) => {
+                self.problem(key, message);
+                None
+            }
+        }
     }
 
     /// The value of a key, of any type. `None` if the key is absent or null.
     pub fn node(&mut self, key: &'static str) -> Option<&'d Node> {
         self.known.push(key);
-        self.node.get(key).filter(|node| !node.is_null())
+        self.cursor.node.get(key).filter(|node| !node.is_null())
     }
 
     /// Whether the key is present, with or without a value.
     pub fn has(&mut self, key: &'static str) -> bool {
         self.known.push(key);
-        self.node.get(key).is_some()
+        self.cursor.node.get(key).is_some()
     }
 
     /// Those of `keys` that are present, with or without a value. All of them count as read.
@@ -196,13 +217,13 @@ impl<'d, 'p> MapReader<'d, 'p> {
         self.known.extend(keys);
         keys.iter()
             .copied()
-            .filter(|key| self.node.get(key).is_some())
+            .filter(|key| self.cursor.node.get(key).is_some())
             .collect()
     }
 
     /// Reports `advice` if this obsolete key is present.
     pub fn renamed(&mut self, key: &'static str, advice: &str) {
-        if self.node.get(key).is_some() {
+        if self.cursor.node.get(key).is_some() {
             self.known.push(key);
             self.problem(key, advice);
         }
@@ -210,12 +231,7 @@ impl<'d, 'p> MapReader<'d, 'p> {
 
     /// The text of a key; any scalar is text.
     pub fn text(&mut self, key: &'static str) -> Option<&'d str> {
-        let node = self.node(key)?;
-        if node.as_text().is_none() {
-            let path = self.path_of(key);
-            self.problems.expected(node, &path, "a single value");
-        }
-        node.as_text()
+        self.value(key)
     }
 
     /// The text of a required key.
@@ -227,65 +243,24 @@ impl<'d, 'p> MapReader<'d, 'p> {
         self.text(key)
     }
 
-    /// A boolean, as [`parse_bool`] reads it.
+    /// A boolean, which may also be written `on`, `off`, `yes` or `no`.
     pub fn bool(&mut self, key: &'static str) -> Option<bool> {
-        let text = self.text(key)?;
-        let value = parse_bool(text);
-        if value.is_none() {
-            self.problem(key, format!("{} is neither true nor false", shorten(text)));
-        }
-        value
+        self.value(key)
     }
 
     /// A whole number in a range; decimal, or hexadecimal with `0x`; `_` may group digits.
     pub fn u64_in(&mut self, key: &'static str, range: RangeInclusive<u64>) -> Option<u64> {
-        let text = self.text(key)?;
-        let message = match parse_u64(text) {
-            Some(number) if range.contains(&number) => return Some(number),
-            Some(_) => format!("{text} is outside {} to {}", range.start(), range.end()),
-            None if is_digits(text) => {
-                format!(
-                    "{} is outside {} to {}",
-                    shorten(text),
-                    range.start(),
-                    range.end()
-                )
-            }
-            None => format!("{} is not a whole number", shorten(text)),
-        };
-        self.problem(key, message);
-        None
+        self.parsed(key, |text| values::whole_number(text, range))
     }
 
     /// A duration in nanoseconds, in a range.
     pub fn duration_ns(&mut self, key: &'static str, range: RangeInclusive<u64>) -> Option<u64> {
-        let text = self.text(key)?;
-        match parse_duration_ns(key, text) {
-            Ok(ns) if range.contains(&ns) => return Some(ns),
-            Ok(_) => {
-                let least = DurationText(*range.start());
-                let most = DurationText(*range.end());
-                self.problem(key, format!("{text} is outside {least} to {most}"));
-            }
-            Err(error) => self.problem(key, error.to_string()),
-        }
-        None
+        self.parsed(key, |text| values::duration_ns(text, range))
     }
 
-    /// A size in bytes, in a range, as [`parse_size_bytes`] reads it.
+    /// A size in bytes, in a range.
     pub fn size_bytes(&mut self, key: &'static str, range: RangeInclusive<u64>) -> Option<u64> {
-        let text = self.text(key)?;
-        let message = match parse_size_bytes(text) {
-            Some(size) if range.contains(&size) => return Some(size),
-            Some(_) => format!(
-                "{text} is outside {} to {} bytes",
-                range.start(),
-                range.end()
-            ),
-            None => format!("{} is not a size like 4096, 64k, 512m or 2g", shorten(text)),
-        };
-        self.problem(key, message);
-        None
+        self.parsed(key, |text| values::size_bytes(text, range))
     }
 
     /// A value that must be one of `words`.
@@ -295,9 +270,14 @@ impl<'d, 'p> MapReader<'d, 'p> {
             return Some(word);
         }
         let message = format!("{} is not one of: {}", shorten(text), words.join(", "));
-        let pos = self.node.get(key).map_or(self.node.pos, |node| node.pos);
+        let pos = self
+            .cursor
+            .node
+            .get(key)
+            .map_or(self.cursor.node.pos, |node| node.pos);
         let near = nearest(text, words.iter().copied());
-        self.problems
+        self.cursor
+            .problems
             .at_near(pos, &self.path_of(key), message, near);
         None
     }
@@ -306,7 +286,9 @@ impl<'d, 'p> MapReader<'d, 'p> {
     pub fn list(&mut self, key: &'static str) -> Option<&'d [Node]> {
         let node = self.node(key)?;
         if node.as_list().is_none() {
-            self.problems.expected(node, &self.path_of(key), "a list");
+            self.cursor
+                .problems
+                .expected(node, &self.path_of(key), "a list");
         }
         node.as_list()
     }
@@ -324,7 +306,7 @@ impl<'d, 'p> MapReader<'d, 'p> {
                 Some(text) => texts.push(text),
                 None => {
                     let path = format!("{}[{index}]", self.path_of(key));
-                    self.problems.expected(item, &path, "a single value");
+                    self.cursor.problems.expected(item, &path, "a single value");
                 }
             }
         }
@@ -334,33 +316,11 @@ impl<'d, 'p> MapReader<'d, 'p> {
     /// A reader of a mapping below this one.
     pub fn map(&mut self, key: &'static str) -> Option<MapReader<'d, 'p>> {
         let node = self.node(key)?;
-        MapReader::new(node, &self.path_of(key), self.problems)
+        MapReader::new(node, &self.path_of(key), self.cursor.problems)
     }
 
     /// Reports every key that no getter has read.
     pub fn finish(self) {
-        for entry in self.node.as_map().unwrap_or_default() {
-            if self.known.contains(&entry.key.as_str()) {
-                continue;
-            }
-            let path = self.path_of(&shorten(&entry.key));
-            let (message, near) = advice::unknown_key(&self.path, &entry.key, &self.known);
-            self.problems.at_near(entry.pos, &path, message, near);
-            self.problems.accepted.borrow_mut().clone_from(&self.known);
-        }
+        self.cursor.report_unknown_keys(&self.known);
     }
-}
-
-/// Reads a decimal or hexadecimal number. It must start with a digit, which rules out `+1` and
-/// `_1`.
-fn parse_u64(text: &str) -> Option<u64> {
-    let (digits, radix) = match text.strip_prefix("0x").or_else(|| text.strip_prefix("0X")) {
-        Some(hex) => (hex, 16),
-        None => (text, 10),
-    };
-    let first = digits.bytes().next()?;
-    if !char::from(first).is_digit(radix) {
-        return None;
-    }
-    u64::from_str_radix(&digits.replace('_', ""), radix).ok()
 }
