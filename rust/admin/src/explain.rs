@@ -181,7 +181,7 @@ impl Explanation<'_> {
         };
         AppliedRule {
             rule: rule.name.clone(),
-            r#as: self.rules.extensions(check.rule).describe(rule),
+            r#as: rule.describe(),
             key: gabion_observe::key_id::id(check.key),
             counts_by: descriptor.with_key(self.rules, check.rule, text),
             hits: check.hits,

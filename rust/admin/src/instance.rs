@@ -305,7 +305,7 @@ impl<'a, M: Mem> Limit<'a, M> {
     /// Whether the rule has `ban`, and so bans keys by itself after repeated denials.
     pub(crate) fn may_ban(&self, rules: &RuleTable) -> bool {
         let index = RuleIdx::try_from(self.index);
-        index.is_ok_and(|index| rules.extensions(index).ban_seconds.is_some())
+        index.is_ok_and(|index| rules.ban_seconds(index).is_some())
     }
 
     /// The rules in configuration order, then the overrides.
@@ -346,11 +346,7 @@ pub(crate) fn settlements<I: Instance>(
     instance: &I,
     limit: &Limit<'_, I::Mem>,
 ) -> Option<Settlements> {
-    if !instance
-        .rules()
-        .extensions(limit.index.try_into().ok()?)
-        .reserve
-    {
+    if !instance.rules().reserves(limit.index.try_into().ok()?) {
         return None;
     }
     Some(Settlements::read(limit.denied_keys()?, limit.counter_name))

@@ -64,9 +64,8 @@ impl State {
         limit: &Limit<'_, I::Mem>,
     ) -> Option<State> {
         let rule = RuleIdx::try_from(limit.index).ok()?;
-        let extensions = instance.rules().extensions(rule);
-        let queue = Queue::of(extensions)?;
-        let fairness = queue::fair_by(extensions).map(|by| Fairness {
+        let queue = instance.rules().queue(rule)?;
+        let fairness = instance.rules().fair_by(rule).map(|by| Fairness {
             by: by.clone(),
             obstacle: obstacle(instance, exact, rule),
         });

@@ -16,7 +16,7 @@
 
 use gabion_observe::key_id::id_text;
 use gabion_observe::masking::{Disclosure, anonymous_rule, masked_key, masked_limiter};
-use gabion_rule::{Extensions, Key, Rule};
+use gabion_rule::{Key, Rule};
 use serde_json::{Map, Value};
 
 use crate::instance::Limit;
@@ -55,10 +55,10 @@ impl Reader {
     }
 
     /// A rule's description as this reader sees it.
-    pub(crate) fn description(self, rule: &Rule, extensions: &Extensions) -> String {
+    pub(crate) fn description(self, rule: &Rule) -> String {
         match self {
-            Self::Trusted => extensions.describe(rule),
-            Self::Anonymous => anonymous_rule(rule, extensions),
+            Self::Trusted => rule.describe(),
+            Self::Anonymous => anonymous_rule(rule),
         }
     }
 

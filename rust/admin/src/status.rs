@@ -137,7 +137,6 @@ pub(crate) fn rule_for(
     let rule = limit.rule?;
     let rules = instance.rules();
     let at = RuleIdx::try_from(index).ok()?;
-    let extensions = rules.extensions(at);
     let window = rule.algorithm.window_ns().zip(rule.algorithm.bucket_ns());
     let (kind, window) = if rule.is_concurrency() {
         ("concurrency", None)
@@ -151,7 +150,7 @@ pub(crate) fn rule_for(
     let status = RuleStatus {
         name: rule.name.clone(),
         domain: rule.domain.clone(),
-        rule: reader.description(rule, extensions),
+        rule: reader.description(rule),
         mode: rule.mode_word().to_owned(),
         counts: counts(limit.state.counts),
         over_admission: limit.state.bound.map(|bound| Bound {
@@ -176,10 +175,10 @@ pub(crate) fn rule_for(
         // A window is counted in buckets of this length. They have nothing to do with token
         // buckets.
         "bucket_ms": window.map(|(_, ns)| ns / 1_000_000),
-        "pace": extensions.pace_word(rule),
+        "pace": rule.pace.word(),
         "exact": Exactness::of(rules, exact, index).map(|exact| exact.json()),
-        "overdraft": extensions.overdraft != Overdraft::Off,
-        "error_budget_ppm": rule.error_budget_ppm,
+        "overdraft": rule.overdraft != Overdraft::Off,
+        "error_budget_ppm": rule.error_budget_ppm(),
         "capacity_keys": limit.capacity(),
         "last_match_unix_s": instance.last_match_s(index),
     });

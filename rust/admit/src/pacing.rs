@@ -58,8 +58,7 @@ impl Pacing {
     /// gets `u32::MAX`, and so no share.
     pub fn of(pace: Pace) -> Pacing {
         match pace {
-            Pace::Fast => Pacing::Fast,
-            Pace::Paced => Pacing::Paced,
+            Pace::Fast | Pace::Exact => Pacing::Fast,
             Pace::Strict { members, place } => Pacing::strict(members, place.unwrap_or(u32::MAX)),
         }
     }

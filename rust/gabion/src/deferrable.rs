@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use gabion_observe::billing::billed_rules;
 use gabion_observe::history::rule_id;
 use gabion_rule::own_limits::is_deferred;
-use gabion_rule::{Pace, RuleIdx, RuleTable, notify};
+use gabion_rule::{RuleIdx, RuleTable};
 
 /// The digests of the deferrable rules. A *digest* is the hash of a rule's settings, by which
 /// gossip knows the rule.
@@ -22,17 +22,16 @@ pub fn deferrable(rules: &RuleTable) -> BTreeSet<u64> {
     let mut may_wait = BTreeSet::new();
     let mut may_not_wait = BTreeSet::new();
     for (index, rule) in (0..=RuleIdx::MAX).zip(rules.rules()) {
-        // `Pace::Fast` is the default, under which each member decides from the counts that it has.
         // A rule has an `exact_name` if its requests ask a key's owner, a meter unless it only
         // counts hits, and `tiers` if its limit depends on the customer. `is_deferred` is unrelated
         // to deferred updates: it finds rules whose limit is worked out for each request. `notify`
         // reports thresholds, and `billed` has the rules of usage exports.
-        let only_counts = rule.pace == Pace::Fast
+        let only_counts = !rule.pace.is_strict()
             && rules.exact_name(index).is_none()
             && rules.meter(index).is_none()
             && rule.tiers.is_none()
             && !is_deferred(rules, index)
-            && !notify::is_set(rules.extensions(index))
+            && rules.notify(index).is_none()
             && !billed.contains(&rule_id(rules, index));
         let digest = rules.digests()[usize::from(index)].0;
         if only_counts {
@@ -56,7 +55,7 @@ mod tests {
             ("ip", "rate: 99r/h, burst: 99", 1),
             ("user", "rate: 99r/d", 0),
             ("ip", "rate: 99r/h, pace: exact", 0),
-            ("ip", "rate: 99r/h, pace: paced", 0),
+            ("ip", "rate: 99r/h, pace: strict, members: 2", 0),
             ("ip", "rate: 99r/h, notify: [10%]", 0),
             ("ip", "rate: 99r/h, queue: {size: 5, timeout: 9s}", 0),
             (

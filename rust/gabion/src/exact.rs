@@ -13,13 +13,12 @@
 //! holds one request's rulings until its claims have ended. The life cycle in [`gabion_pipeline`]
 //! has the steps of such a decision.
 //!
-//! An enforced rule asks owners if it has `pace: exact` or `paced` (under which each member may use
-//! only a share of what is left), or is a rate with a queue, wherever the adapter can wait. Its
-//! counters, its digest (the hash of its settings) and its replication remain those of `fast` or
-//! `paced`, so members that do not ask still share the counts. These do not ask:
+//! An enforced rule asks owners if it has `pace: exact` or is a rate with a queue, wherever the
+//! adapter can wait. Its counters, its digest and its replication remain those of `fast`, so
+//! members that do not ask still share the counts. These do not ask:
 //!
-//! - The library's synchronous check, which cannot wait. It decides `exact` as `fast`, keeps to its
-//!   member's share of the limit under `paced`, and logs a warning.
+//! - The library's synchronous check, which cannot wait. It decides `exact` as `fast`, and logs a
+//!   warning.
 //! - A dry run.
 //! - A member without a cluster, whose own table is exact already, unless a rule has a queue or is
 //!   charged after the response.

@@ -17,8 +17,7 @@ use gabion_observe::billing::billed_rules;
 use gabion_observe::history::rule_id;
 use gabion_observe::masking::masked_rule;
 use gabion_rule::limits::MIN_TOKEN_EPOCH_NS;
-use gabion_rule::queue::Queue;
-use gabion_rule::{Extensions, Mode, Rule, RuleIdx, RuleTable};
+use gabion_rule::{Mode, Rule, RuleIdx, RuleTable};
 use gabion_table::SubSpec;
 
 pub use retained::{Retained, counter_name};
@@ -42,8 +41,8 @@ pub struct TableSpecs {
 ///
 /// A dry run makes no request wait. To report what its queue would do, its token bucket keeps the
 /// hits that would be waiting as debt, for up to this long. spec: que-7
-fn dry_run_backlog_ns(rule: &Rule, extensions: &Extensions) -> Option<u64> {
-    let timeout_ns = Queue::of(extensions)?.timeout_ns;
+fn dry_run_backlog_ns(rule: &Rule) -> Option<u64> {
+    let timeout_ns = rule.queue?.timeout_ns;
     let accrues = rule.rate.limit_over(timeout_ns) > 0;
     (rule.mode == Mode::DryRun && accrues).then_some(timeout_ns)
 }
@@ -65,7 +64,6 @@ impl TableSpecs {
         let mut specs = Self::default();
         let billed = billed_rules(rules);
         for (index, rule) in order.filter_map(|index| Some((index, rules.rule(index)?))) {
-            let extensions = rules.extensions(index);
             let name = rules.counter_name(index).unwrap_or_default();
             let is_billed = !billed.is_empty() && billed.contains(&rule_id(rules, index));
             // The two differ for a rule with *tiers*, whose limit depends on the key. See `pump`.
@@ -76,12 +74,10 @@ impl TableSpecs {
                 if is_billed {
                     spec.plan = spec.plan.billed();
                 }
-                if let Some(backlog_ns) = dry_run_backlog_ns(rule, extensions) {
+                if let Some(backlog_ns) = dry_run_backlog_ns(rule) {
                     spec.plan = spec.plan.map_bucket(|plan| plan.with_backlog(backlog_ns));
                 }
-                // `extended` lets a token bucket go into debt if the rule has `overdraft` or
-                // `reserve`.
-                spec.extended(extensions).with_lineage(name)
+                spec.with_lineage(name)
             });
             // `short` names the counters in gossip. Members compare `digest` to find out whether
             // they have the same configuration.
@@ -91,12 +87,12 @@ impl TableSpecs {
                 epoch_ns: pump.plan.epoch_ns(),
                 live_epochs: pump.plan.live_epochs(),
                 limit: pump.plan.limit(),
-                error_budget_ppm: rule.error_budget_ppm,
+                error_budget_ppm: rule.error_budget_ppm(),
             });
             specs.table.push(table);
             specs.pump.push(pump);
             // A rule can match a credential, which must not reach the log.
-            specs.names.push(masked_rule(rule, extensions));
+            specs.names.push(masked_rule(rule));
         }
         specs
     }

@@ -25,11 +25,11 @@ pub(crate) fn from_config(rule: &Rule, members: u64) -> Value {
     let limit = match rule.pace {
         // Strict pacing divides the limit among the members, so it never over-admits.
         Pace::Strict { .. } => 0,
-        Pace::Fast | Pace::Paced => rule.algorithm.limit(),
+        Pace::Fast | Pace::Exact => rule.algorithm.limit(),
     };
     // A counter counts in units of this many hits.
     let unit = u64::from(rule.unit());
-    let at_rest = bound_at_rest_hits(limit, rule.error_budget_ppm, members);
+    let at_rest = bound_at_rest_hits(limit, rule.error_budget_ppm(), members);
     let at_worst = u64::from(limit).saturating_mul(members.saturating_sub(1));
     json!({
         "members": members,

@@ -36,10 +36,9 @@ pub fn cardinality(storage: &Storage) -> u32 {
 /// rules from envoyproxy/ratelimit's files and all of those are exact, unless that service's global
 /// shadow or quota mode is on, under which exceeding one limit does not by itself deny a request.
 pub(crate) fn are_exact(rules: &RuleTable) -> bool {
-    let all = (0..=RuleIdx::MAX).take(rules.rules().len());
-    let exactness = all.map(|index| rules.extensions(index)).filter_map(|rule| {
+    let exactness = rules.rules().iter().filter_map(|rule| {
         let entry = rule.reference?;
-        Some(rule.exact && !entry.global_shadow && !entry.global_quota)
+        Some(rule.pace == gabion_rule::Pace::Exact && !entry.global_shadow && !entry.global_quota)
     });
     exactness.reduce(|all, one| all && one).unwrap_or(false)
 }

@@ -192,9 +192,7 @@ impl Policy {
                 tallies: &before.tallies,
             })
         });
-        let mut overdrafts = (0..)
-            .zip(rules)
-            .map(|(index, _)| table.extensions(index).overdraft);
+        let mut overdrafts = rules.iter().map(|rule| rule.overdraft);
         let exact_overrides = settings.overrides && overrides::are_exact(table);
         Self {
             may_park: table.may_park() || exact_overrides,

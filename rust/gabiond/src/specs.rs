@@ -134,10 +134,13 @@ fn with_member_settings(
     let mut changed = rules.rules().to_vec();
     for rule in &mut changed {
         if let Some(ppm) = budget_ppm {
-            attributes.extensions(rule).inherit_error_budget(rule, ppm);
+            rule.inherit_error_budget(ppm);
         }
         rule.pace = rule.pace.at(place);
     }
     // Neither setting can make rules conflict. If the rebuild fails, the rules stay as they are.
-    RuleTable::with_attributes(changed, &attributes).unwrap_or(rules)
+    match RuleTable::with_attributes(changed, &attributes) {
+        Ok(table) => table.with_receiver(rules.receiver().cloned()),
+        Err(_) => rules,
+    }
 }

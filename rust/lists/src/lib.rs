@@ -36,7 +36,6 @@ use gabion_rule::attributes::Attributes;
 use gabion_rule::blocked_proxies::BlockList;
 use gabion_rule::lists::{followed, list_of};
 use gabion_rule::policy::PolicyError;
-use gabion_rule::receiver::Receiver;
 use gabion_rule::{Place, RuleTable};
 use gabion_support::heap;
 use gabion_support::sync::lock;
@@ -300,7 +299,7 @@ pub fn check_support(rules: &RuleTable) -> Result<(), String> {
     if let Some(error) = check_paths(rules.attributes().attributes()).first() {
         return Err(error.to_string());
     }
-    if cfg!(not(feature = "client")) && Receiver::of(rules.attributes().attributes()).is_some() {
+    if cfg!(not(feature = "client")) && rules.receiver().is_some() {
         return Err(format!("events: {NO_CLIENT}"));
     }
     let mut lookups = followed(rules.attributes().attributes());

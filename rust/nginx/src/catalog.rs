@@ -26,8 +26,7 @@ use gabion_observe::masking::masked_rule;
 use gabion_rule::policy::declared;
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{
-    CounterIdentity, Extensions, KeyHasher, Matching, Mode, Pace, Rule, RuleTable, Switch,
-    ValuePattern, price, queue,
+    CounterIdentity, KeyHasher, Matching, Mode, Pace, Rule, RuleTable, Switch, ValuePattern, queue,
 };
 use gabion_table::SubSpec;
 
@@ -112,9 +111,7 @@ impl ZonePlan {
     /// Descriptions of its rules, in table order.
     pub fn names(&self, catalog: &Catalog) -> Vec<String> {
         let rules = self.rules.iter().filter_map(|at| catalog.rules.get(*at));
-        rules
-            .map(|bound| masked_rule(&bound.rule, Extensions::NONE))
-            .collect()
+        rules.map(|bound| masked_rule(&bound.rule)).collect()
     }
 }
 
@@ -164,11 +161,11 @@ impl Catalog {
             apply_instance_settings(bound, settings)?;
         }
         check_names(&rules)?;
-        // The table gets the rules without their bindings. `attributes_with_receiver` is the
-        // derived attributes, together with the URL that receives events.
+        // The table gets the rules without their bindings.
         let plain = rules.iter().map(|b| b.rule.clone()).collect();
-        let table = RuleTable::with_attributes(plain, &settings.attributes_with_receiver()?)
-            .map_err(|errors| ConfError::new(DIRECTIVE, "", joined(errors.iter())))?;
+        let table = RuleTable::with_attributes(plain, &settings.attributes)
+            .map_err(|errors| ConfError::new(DIRECTIVE, "", joined(errors.iter())))?
+            .with_receiver(settings.receiver()?);
         check_costs(&rules, &table, settings, &mut notices)?;
         let sources = sources::resolve(&table, settings, &mut notices)?;
         let mut catalog = Catalog {
@@ -263,8 +260,7 @@ impl Catalog {
     /// Whether any rule has `reserve`, and so holds an estimate until a request's cost is known.
     #[cfg(feature = "ngx-module")]
     pub(crate) fn reserves(&self) -> bool {
-        let mut rules = (0..=u16::MAX).take(self.rules.len());
-        rules.any(|rule| self.table.extensions(rule).reserve)
+        self.table.rules().iter().any(|rule| rule.reserve)
     }
 
     /// A rule's zone, and its index in that zone's table.
@@ -355,16 +351,14 @@ impl Settings {
 /// can only be `fast`.
 fn apply_instance_settings(bound: &mut Bound, settings: &Settings) -> Result<(), ConfError> {
     let rule = &mut bound.rule;
-    let extensions = settings.attributes.extensions(rule);
     if let Some(ppm) = settings.error_budget_ppm {
-        extensions.inherit_error_budget(rule, ppm);
+        rule.inherit_error_budget(ppm);
     }
-    let is_fast = rule.pace == Pace::Fast && !extensions.exact;
-    if settings.is_local(&rule.name, bound.zone) && !is_fast {
+    if settings.is_local(&rule.name, bound.zone) && rule.pace != Pace::Fast {
         let why = "it is local, so there are no members to share its limit; remove pace=";
         return Err(ConfError::new(DIRECTIVE, &rule.name, why));
     }
-    if settings.is_local(&rule.name, bound.zone) && queue::is_for_rate(rule, extensions) {
+    if settings.is_local(&rule.name, bound.zone) && queue::is_for_rate(rule) {
         let why = "a rate with a queue is exact, and so cannot be local; remove one of the two";
         return Err(ConfError::new(DIRECTIVE, &rule.name, why));
     }
@@ -393,11 +387,10 @@ fn check_costs(
         let name = &rule.name;
         match settings.costs.get(name) {
             Some(costs) => costs.check(rule, table.meter(at))?,
-            None if table.extensions(at).reserve && !price::is_set(table.extensions(at)) => notices
-                .push(format!(
-                    "rule {name} reserves and charges 1 hit per request; write gabion_limit_rule \
+            None if table.reserves(at) && !table.has_price(at) => notices.push(format!(
+                "rule {name} reserves and charges 1 hit per request; write gabion_limit_rule \
                  {name} reserve=N cost=$variable"
-                )),
+            )),
             None => {}
         }
     }

@@ -36,7 +36,7 @@ use gabion_pipeline::stats::{Cause, Counter};
 use gabion_pipeline::{Batch, Check, Finding, Rules, Store};
 use gabion_rule::in_flight::Part;
 use gabion_rule::program::Program;
-use gabion_rule::queue::{self, Tenant};
+use gabion_rule::queue::Tenant;
 use gabion_rule::{FlagIdx, KeyHasher, Matching, RuleIdx, RuleTable, Share};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;
@@ -498,7 +498,7 @@ impl<R: RequestContext> lifecycle::Host for Evaluator<'_, R> {
     /// The request's value of `queue_fair_by`. A queue shares its places fairly among these values.
     fn tenant(&self, check: &Check) -> Tenant {
         let rule = check.rule;
-        let Some(by) = queue::fair_by(self.catalog.table.extensions(rule)) else {
+        let Some(by) = self.catalog.table.fair_by(rule) else {
             return Tenant::NONE;
         };
         // A directive gives a template, while the rules file names an attribute.

@@ -305,7 +305,7 @@ pub(crate) fn unshareable_keys(
 pub(crate) fn shared_bans(catalog: &Catalog) -> Vec<String> {
     let mut warnings = Vec::new();
     for (bound, at) in catalog.rules.iter().zip(0..) {
-        let bans = catalog.table.extensions(at).ban_seconds.is_some();
+        let bans = catalog.table.ban_seconds(at).is_some();
         if bans && !bound.bindings.is_empty() && has_shared_counter(bound) {
             warnings.push(shared_ban::notice(&bound.rule).to_string());
         }

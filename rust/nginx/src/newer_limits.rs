@@ -128,7 +128,7 @@ impl Enforced {
     /// Adds a rule that a level applies.
     pub(crate) fn add_rule(&mut self, table: &RuleTable, index: RuleIdx) {
         if let (Some(rule), Some(counter_name)) = (table.rule(index), table.counter_name(index)) {
-            let describe = || EnforcedRule::of(rule, Queue::of(table.extensions(index)));
+            let describe = || EnforcedRule::of(rule, table.queue(index));
             self.rules.entry(counter_name).or_insert_with(describe);
         }
     }

@@ -28,7 +28,7 @@
 // defines: slt-16
 
 use gabion_rule::RuleIdx;
-use gabion_rule::price::{Kind, Price};
+use gabion_rule::price::Kind;
 
 use crate::catalog::Catalog;
 use crate::cost::is_upstream_header;
@@ -74,7 +74,7 @@ impl CostInputs {
             is_cost_copied: own_cost.is_some_and(|cost| inputs.use_of_uri(cost) == UriUse::Direct),
             ..Self::default()
         };
-        let Some(price) = Price::of(catalog.table.extensions(rule), Kind::Cost) else {
+        let Some(price) = catalog.table.price(rule, Kind::Cost) else {
             return all;
         };
         let attributes = catalog.table.attributes().attributes();

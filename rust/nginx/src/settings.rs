@@ -85,6 +85,8 @@ pub struct Settings {
     pub rules: Vec<RuleWords>,
     /// Rules of `gabion_rules_file`.
     pub file_rules: Vec<Rule>,
+    /// The section `events` of the rules file.
+    pub(crate) file_receiver: Option<gabion_rule::receiver::Receiver>,
     /// Flags declared by `gabion_flag` or in the rules file.
     pub flags: Vec<FlagSpec>,
     /// Attributes derived in the rules file.
@@ -174,6 +176,7 @@ impl Default for Settings {
             zones: Vec::new(),
             rules: Vec::new(),
             file_rules: Vec::new(),
+            file_receiver: None,
             flags: Vec::new(),
             attributes: Attributes::default(),
             binds: Vec::new(),
@@ -412,10 +415,8 @@ impl Settings {
         for flag in read.flags {
             self.declare(flag)?;
         }
-        // The options of earlier `gabion_limit_rule` directives (their extensions) are stored with
-        // the attributes, and must survive this replacement.
-        let of_directives = std::mem::replace(&mut self.attributes, read.attributes);
-        self.attributes.add_extensions(&of_directives);
+        self.attributes = read.attributes;
+        self.file_receiver = read.receiver;
         self.file_rules = read.rules;
         Ok(())
     }

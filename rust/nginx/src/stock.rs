@@ -13,8 +13,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_rule::policy::yaml::nearest;
-use gabion_rule::queue::{self, Queue};
-use gabion_rule::{Extensions, Place};
+use gabion_rule::queue::Queue;
+use gabion_rule::{Place, RuleSpec};
 
 use crate::error::{ConfError, did_you_mean};
 use crate::level::{Severity, severity};
@@ -105,7 +105,7 @@ pub(crate) struct Zone {
     /// Whether it counts on this instance alone. `sync` only spells out the default.
     is_local: bool,
     /// The options that nginx lacks, for the zone's rule: `exact`, `ban` and `ban_after`.
-    extensions: Extensions,
+    options: RuleSpec,
     place: Place,
     /// The name of the zone's rule, once that is added. It is the zone's name, with the family as a
     /// prefix if another rule or zone has the plain name.
@@ -133,7 +133,7 @@ impl Zone {
         let mut zone = None;
         let mut rate = None;
         let mut scope = None;
-        let mut extensions = Extensions::default();
+        let mut spec = RuleSpec::default();
         for &word in options {
             let bad = |why: &str| ConfError::new(directive, word, why);
             match word.split_once('=') {
@@ -146,9 +146,9 @@ impl Zone {
                     rate = Some(Rate::parse(text).ok_or_else(|| bad(why))?);
                 }
                 None if matches!(word, "sync" | "local") && scope.is_none() => scope = Some(word),
-                None if word == "exact" && !extensions.exact => extensions.exact = true,
+                None if word == "exact" && spec.pace.is_none() => spec.pace = Some(word.to_owned()),
                 Some((key @ ("ban" | "ban_after"), text)) if needs_rate => {
-                    let set = extensions.set(key, text);
+                    let set = spec.set(key, text);
                     set.map_err(|error| bad(&error.to_string()))?;
                 }
                 _ => return Err(bad(usage)),
@@ -163,19 +163,36 @@ impl Zone {
             size,
             rate,
             is_local: scope == Some("local"),
-            extensions,
+            options: spec,
             place,
             rule: None,
         };
         Ok((name, zone))
     }
 
+    /// Gives the zone's rule the options of the zone, and the queue of the levels that use it.
+    fn add_options(&self, used: Option<&Use>, spec: &mut RuleSpec) {
+        spec.pace.clone_from(&self.options.pace);
+        spec.ban_seconds = self.options.ban_seconds;
+        spec.ban_after = self.options.ban_after;
+        if let Some(Use {
+            queue: Some(queue),
+            fair_by,
+            ..
+        }) = used
+        {
+            spec.queue_size = Some(queue.size);
+            spec.queue_timeout_ns = Some(queue.timeout_ns);
+            spec.queue_fair_by.clone_from(fair_by);
+        }
+    }
+
     /// Refuses options that contradict each other.
     fn check(&self) -> Result<(), &'static str> {
-        if self.extensions.ban_after.is_some() && self.extensions.ban_seconds.is_none() {
+        if self.options.ban_after.is_some() && self.options.ban_seconds.is_none() {
             return Err("ban_after needs the length of the ban; add ban=TIME");
         }
-        if self.is_local && self.extensions.exact {
+        if self.is_local && self.options.pace.is_some() {
             return Err("it is local, so there are no members to share its limit; remove exact");
         }
         Ok(())
@@ -327,16 +344,11 @@ impl Zones {
             if zone.is_local {
                 settings.sharing.local_zones.insert(id.clone());
             }
-            let mut extensions = zone.extensions.clone();
-            if let Some(queue) = used.and_then(|used| used.queue) {
-                let fair_by = used.and_then(|used| used.fair_by.clone());
-                queue.add_to(fair_by, &mut extensions);
-            }
-            settings.attributes.set_extensions(domain, &id, extensions);
             // Zone names and keys allow more than the syntax of `gabion_limit_rule`. So the rule is
             // parsed with the placeholders `name` and `$key`, which are replaced afterwards.
             let words = Vec::from_iter(words.iter().map(String::as_str));
             let mut rule = rule_words(&words, zone.place.clone())?;
+            zone.add_options(used, &mut rule.spec);
             rule.spec.name.clone_from(&id);
             rule.spec.limiter = Some(name.clone());
             rule.spec.domain = Some(domain.to_owned());
@@ -418,7 +430,7 @@ impl Limit {
             return Err(ConfError::new(directive, all, usage));
         };
         let size = positive(size).filter(|size| *size <= 65_535);
-        let mut extensions = Extensions::default();
+        let mut spec = RuleSpec::default();
         let mut seen = Vec::new();
         for word in options {
             match word.split_once('=') {
@@ -427,22 +439,22 @@ impl Limit {
                 {
                     check_fair_by(directive, word)?;
                     seen.push(key);
-                    if let Err(error) = extensions.set(key, text) {
+                    if let Err(error) = spec.set(key, text) {
                         return Err(ConfError::new(directive, *word, error.to_string()));
                     }
                 }
                 _ => return Err(ConfError::new(directive, all, usage)),
             }
         }
-        if let Err(error) = queue::check_size(&extensions) {
-            return Err(ConfError::new(directive, all, error.to_string()));
-        }
+        let queue = spec
+            .queue()
+            .map_err(|error| ConfError::new(directive, &all, error.to_string()))?;
         Ok(Limit {
             zone: (*zone).to_owned(),
             size: size.ok_or_else(|| ConfError::new(directive, all, usage))?,
             delay: 0,
-            queue: Queue::of(&extensions),
-            fair_by: queue::fair_by(&extensions).cloned(),
+            queue,
+            fair_by: queue.and(spec.queue_fair_by),
         })
     }
 }

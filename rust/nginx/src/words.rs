@@ -10,12 +10,10 @@
 //! keys `remote_addr` and `user`.
 //!
 //! A rules file can define rules too. A directive with the name of such a rule only adds nginx's
-//! side to it, such as conditions and a zone (see `RuleWords::bare`). *Extensions* are the options
-//! that a `RuleSpec` has no field for, and are stored beside the policy's attributes.
+//! side to it, such as conditions and a zone (see `RuleWords::bare`).
 
 use std::collections::BTreeMap;
 
-use gabion_rule::attributes::Attributes;
 use gabion_rule::options::{Draft, directive_options};
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{DescriptorSpec, Place, RuleSpec};
@@ -93,15 +91,6 @@ const FILE_RULE_SETTINGS: [&str; 5] = ["fallback", "zone", "domain", "if_flag", 
 /// # Errors
 /// The first invalid word.
 pub fn rule_words(args: &[&str], place: Place) -> Result<RuleWords, ConfError> {
-    read_rule(args, place, &mut Attributes::default())
-}
-
-/// As [`rule_words`], and stores the rule's [`gabion_rule::Extensions`] in `attributes`.
-pub(crate) fn read_rule(
-    args: &[&str],
-    place: Place,
-    attributes: &mut Attributes,
-) -> Result<RuleWords, ConfError> {
     let Some((name, rest)) = args.split_first() else {
         let why = "a name and what to count by are missing; write \
                    gabion_limit_rule NAME $binary_remote_addr rate=10r/s";
@@ -161,7 +150,7 @@ pub(crate) fn read_rule(
         return Err(invalid(&format!("queue_fair_by={by}"), why));
     }
     words.spec.descriptors = words.bindings.iter().map(descriptor).collect();
-    words.spec = with_options(words.spec, &given, attributes).map_err(|why| invalid(name, why))?;
+    words.spec = with_options(words.spec, &given).map_err(|why| invalid(name, why))?;
     Ok(words)
 }
 
@@ -180,12 +169,8 @@ fn invalid(word: &str, why: impl Into<String>) -> ConfError {
     ConfError::new(DIRECTIVE, word, why)
 }
 
-/// Applies the rule options in `given`. Those that a [`RuleSpec`] cannot hold are validated here.
-fn with_options(
-    spec: RuleSpec,
-    given: &BTreeMap<&str, &str>,
-    attributes: &mut Attributes,
-) -> Result<RuleSpec, String> {
+/// Applies the rule options in `given`.
+fn with_options(spec: RuleSpec, given: &BTreeMap<&str, &str>) -> Result<RuleSpec, String> {
     let mut draft = Draft::default();
     draft.spec = spec;
     for option in directive_options() {
@@ -193,16 +178,10 @@ fn with_options(
             draft.set(option, value);
         }
     }
-    let spec = draft.spec.clone();
-    // Extensions are stored under the rule's domain and name, which building the rule gives. A
-    // directive without bindings cannot be built on its own. The default domain goes only into the
-    // draft, and not into the `spec` that is returned.
-    if draft.is_extended() && !spec.descriptors.is_empty() {
-        draft.spec.domain.get_or_insert(DOMAIN_DEFAULT.to_owned());
-        let (rule, _) = draft.build().map_err(|errors| joined(errors.iter()))?;
-        attributes.set_extensions(&rule.domain, &rule.name, draft.extensions);
+    match draft.errors() {
+        [] => Ok(draft.spec),
+        errors => Err(joined(errors.iter())),
     }
-    Ok(spec)
 }
 
 /// A descriptor without a fixed value, so that each value gets a counter of its own.

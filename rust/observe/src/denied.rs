@@ -87,7 +87,7 @@ impl Denial<'_> {
         // number that each reset raises, so entries from before a reset stay apart. Dry runs and
         // local rules have scopes of their own.
         let scope = Scope::new(name, rules.generation(check.rule));
-        let seconds = table.extensions(check.rule).ban_seconds.unwrap_or(0);
+        let seconds = table.ban_seconds(check.rule).unwrap_or(0);
         keys.record(
             (scope.with(check.is_dry_run(), self.is_shared), check.key),
             (self.finding.charge.verdict.reading.limit, seconds),

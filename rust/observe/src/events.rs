@@ -46,8 +46,7 @@ use std::time::{Duration, Instant};
 use gabion_driver::{Billing, ResetListener};
 use gabion_pipeline::thresholds::Level;
 use gabion_pipeline::{Finding, Store};
-use gabion_rule::receiver::Receiver;
-use gabion_rule::{Counted, Key, KeyHasher, RuleIdx, RuleTable, notify};
+use gabion_rule::{Counted, Key, KeyHasher, RuleIdx, RuleTable};
 use gabion_support::sync::lock;
 use gabion_table::RawMem;
 
@@ -240,7 +239,7 @@ impl Events {
             shared.bans.get_or_init(|| Queue::new(BANS_MAX));
             self.start_logger();
         }
-        let receiver = Receiver::of(rules.attributes().attributes());
+        let receiver = rules.receiver();
         // This is true only if there is a receiver, and no thread posts yet.
         if shared.outbox.set_receiver(receiver, &shared.memory) {
             #[cfg(feature = "client")]
@@ -587,7 +586,7 @@ impl Shared {
 
 fn any_notifies(rules: &RuleTable) -> bool {
     let mut all = (0..=RuleIdx::MAX).take(rules.rules().len());
-    all.any(|rule| notify::is_set(rules.extensions(rule)))
+    all.any(|rule| rules.notify(rule).is_some())
 }
 
 /// The most memory that the events and the history of a member with one process take.
@@ -603,7 +602,7 @@ pub fn memory_bound(rules: &RuleTable, has_peers: bool) -> u64 {
     if rules.any_bans() {
         bytes += BANS_MAX * (size_of::<Event>() + BAN_TEXT_BYTES);
     }
-    if Receiver::of(rules.attributes().attributes()).is_some() {
+    if rules.receiver().is_some() {
         bytes += outbox::BYTES_MAX;
     }
     bytes as u64
@@ -613,7 +612,7 @@ pub fn memory_bound(rules: &RuleTable, has_peers: bool) -> u64 {
 /// fault.
 #[cfg(feature = "client")]
 pub fn receiver_problem(rules: &RuleTable) -> Option<String> {
-    let receiver = Receiver::of(rules.attributes().attributes())?;
+    let receiver = rules.receiver()?;
     post::check(receiver)
         .err()
         .map(|why| format!("events: {why}"))

@@ -74,8 +74,8 @@ impl Ban {
         let rule = check.rule;
         Some(Ban {
             scope: Scope::new(table.counter_name(rule)?, rules.generation(rule)),
-            seconds: table.extensions(rule).ban_seconds?,
-            after: table.extensions(rule).ban_after.unwrap_or(1),
+            seconds: table.ban_seconds(rule)?,
+            after: table.rule(rule)?.ban_after.unwrap_or(1),
         })
     }
 }

@@ -10,7 +10,6 @@
 
 use gabion_admit::Reading;
 use gabion_rule::{Applies, Counted, Key, Mode, Overdraft, RuleIdx, RuleTable, ValueHasher};
-use gabion_rule::{notify, price};
 use gabion_table::limits::CHARGES_MAX;
 use gabion_table::{Mem, Table};
 
@@ -57,13 +56,12 @@ impl Prepared {
         let (zone, _) = location;
         let fits = self.hashers.is_empty() || self.zone == zone;
         let enforced = table.rule(rule)?.mode == Mode::Enforce;
-        let overdraws = table.extensions(rule).overdraft != Overdraft::Off;
+        let overdraws = table.overdraft(rule) != Overdraft::Off;
         // The rule asks no other member for quota, and has no slots, reservations or large units.
         let is_local = table.exact_name(rule).is_none() && table.meter(rule).is_none();
-        let is_plain = enforced && !overdraws && table.extensions(rule).ban_seconds.is_none();
-        let extensions = table.extensions(rule);
+        let is_plain = enforced && !overdraws && table.ban_seconds(rule).is_none();
         // The rule raises events at thresholds, or computes each request's cost.
-        let has_extras = notify::is_set(extensions) || price::is_set(extensions);
+        let has_extras = table.notify(rule).is_some() || table.has_price(rule);
         if !fits || !is_plain || !is_local || has_extras || self.hashers.len() == CHARGES_MAX {
             return None;
         }

@@ -111,7 +111,7 @@ impl ReferenceMode {
     pub fn new(table: &RuleTable, forced: bool) -> Option<Self> {
         let rules = table.rules().iter().zip(0..=RuleIdx::MAX);
         let mut rules = Vec::from_iter(rules.map(|(rule, index)| {
-            let entry = table.extensions(index).reference?;
+            let entry = table.reference(index)?;
             let is_limited = rule.mode != Mode::Unlimited || entry.zero;
             Some(ReferenceRule { entry, is_limited })
         }));

@@ -28,12 +28,12 @@ use gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES;
 use gabion_rule::lists::is_awaited_by;
 use gabion_rule::normal_form::displaces;
 use gabion_rule::own_limits::{self, OwnLimit, is_deferred};
+use gabion_rule::price;
 use gabion_rule::program::{Environment, KeyStates, KnownFlags, Program};
 use gabion_rule::{
     Applies, Aside, Dropped, Entries, FlagIdx, Key, KeyHasher, Meter, Mode, RuleIdx, RuleTable,
     Scan, Share, Values,
 };
-use gabion_rule::{notify, price};
 use gabion_table::Overdraft;
 use smallvec::SmallVec;
 
@@ -524,17 +524,16 @@ impl Check {
         let rule = applies.rule;
         let mode = table.rule(rule).map_or(Mode::Enforce, |rule| rule.mode);
         let mut check = Check::new(applies, rules.locate(rule), mode, cost);
-        let extensions = table.extensions(rule);
         // An *overdraft* records a cost even if it does not fit. With `AtLimit`, a later check of
         // no hits is denied once nothing remains.
-        if extensions.overdraft == gabion_rule::Overdraft::On && !cost.refund {
+        if table.overdraft(rule) == gabion_rule::Overdraft::On && !cost.refund {
             check.overdraft = Some(Overdraft::AtLimit);
         }
-        if extensions.ban_seconds.is_some() {
+        if table.ban_seconds(rule).is_some() {
             // This only marks the rule as one that bans. The decision looks the key up.
             check.ban = BanState::Clear;
         }
-        check.notifies = notify::is_set(extensions);
+        check.notifies = table.notify(rule).is_some();
         // A rule has a *meter* if it holds slots or reservations, or counts in units of many hits.
         if let Some(meter) = table.meter(rule) {
             check = metered(check, table, *meter);

@@ -14,9 +14,7 @@ use crate::attributes::{AttributeRef, Found, SourceNames};
 use crate::condition::{Alternative, Condition};
 use crate::control::Switch;
 use crate::error::RuleError;
-use crate::extensions::Extensions;
 use crate::price::{Kind, Price};
-use crate::queue;
 use crate::rule::{Matching, Rule};
 use crate::tier::Tiers;
 
@@ -89,7 +87,6 @@ impl Bound {
     /// The configuration refers to too many attributes.
     pub(crate) fn of(
         rule: &Rule,
-        extensions: &Extensions,
         scope: Scope<'_>,
         names: &mut SourceNames,
     ) -> Result<Self, RuleError> {
@@ -111,9 +108,9 @@ impl Bound {
             flag_by: binder.bind(by(rule.switch.as_ref()))?,
             charge_flag_by: binder.bind(by(rule.charge_switch()))?,
             log: binder.bind_all(log_fields.map(|name| name.as_bytes()))?,
-            fair_by: binder.bind(queue::fair_by(extensions).map(String::as_bytes))?,
-            estimate: binder.price(Price::of(extensions, Kind::Estimate))?,
-            cost: binder.price(Price::of(extensions, Kind::Cost))?,
+            fair_by: binder.bind(rule.queue_fair_by.as_ref().map(String::as_bytes))?,
+            estimate: binder.price(Price::of(rule, Kind::Estimate))?,
+            cost: binder.price(Price::of(rule, Kind::Cost))?,
         };
         Ok(Bound {
             status,

@@ -52,7 +52,7 @@ fn selecting(rule: &Rule) -> impl Iterator<Item = &[u8]> {
 /// conditions of every rule that replaces it, since the rule records nothing for a request that
 /// such a rule takes over.
 pub fn of_usage(table: &RuleTable, rule: RuleIdx) -> impl Iterator<Item = &[u8]> {
-    let price = Price::of(table.extensions(rule), Kind::Cost);
+    let price = table.price(rule, Kind::Cost);
     let all = table.rules().iter().zip(0..=RuleIdx::MAX);
     all.filter(move |(_, other)| *other == rule || table.replaces(*other, rule))
         .flat_map(|(other, _)| selecting(other))
@@ -254,13 +254,14 @@ fn outline(derivation: Option<&Derivation>) -> String {
         Some(Derivation::ClientAddress {
             peer,
             forwarded,
-            trusted_proxies,
+            ipv4_prefix,
             ipv6_prefix,
+            ..
         }) => {
             let text =
                 format!("client_address of {peer} and {forwarded}, ipv6_prefix {ipv6_prefix}");
             // 32 is the default, which keeps the whole address.
-            match trusted_proxies.ipv4_prefix {
+            match ipv4_prefix {
                 32 => text,
                 ipv4_prefix => format!("{text}, ipv4_prefix {ipv4_prefix}"),
             }

@@ -190,7 +190,7 @@ impl RuleTable {
         }
         // A rule from an envoyproxy/ratelimit file is a node of a tree, whose search never
         // backtracks. Its patterns match, so the search must have taken another branch.
-        if self.extensions(index).reference.is_some() {
+        if self.reference(index).is_some() {
             return Miss::Behind {
                 rule: "another branch".to_owned(),
                 how: Behind::Earlier,

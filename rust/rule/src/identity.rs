@@ -18,12 +18,11 @@ use siphasher::sip128::{Hasher128, SipHasher24};
 use crate::attributes::{Attributes, Derivation, Glob};
 use crate::condition::{Clause, Test};
 use crate::dependencies;
-use crate::extensions::Extensions;
 use crate::network::Prefixes;
 use crate::overdraft::Overdraft;
 use crate::own_limits::is_scaled;
+use crate::pace::Pace;
 use crate::price;
-use crate::queue::{self, Queue};
 use crate::rule::{Matching, Rule, ValuePattern};
 
 /// Version of the encoding below. A change starts new counters everywhere.
@@ -143,7 +142,7 @@ impl Rule {
     }
 
     /// A digest of the identity and of most settings that affect verdicts, such as the limit, mode,
-    /// pace and conditions. Flags, `cardinality` and [`Extensions`] are left out.
+    /// pace and conditions. The digests of a table cover more; see `digests_of`.
     // spec: rule-13
     pub fn digest(&self) -> LimitDigest {
         digest_of(self)
@@ -266,11 +265,18 @@ fn digest_of(rule: &Rule) -> LimitDigest {
         out.number(number);
     }
     out.text(rule.mode.word().as_bytes());
-    out.text(rule.pace.word().as_bytes());
+    // Members that ask a key's owner share their counts with members that do not, so `exact` has
+    // the digest of `fast`.
+    let pace = if rule.pace == Pace::Exact {
+        Pace::Fast
+    } else {
+        rule.pace
+    };
+    out.text(pace.word().as_bytes());
     if let Some(members) = rule.pace.members() {
         out.number(u64::from(members));
     }
-    out.number(u64::from(rule.error_budget_ppm));
+    out.number(u64::from(rule.error_budget_ppm()));
     if rule.matching != Matching::All {
         out.text(rule.matching.word().as_bytes());
     }
@@ -351,10 +357,10 @@ fn encode_clause(clause: &Clause, out: &mut Encoder) {
 
 /// A rule's digest, extended by `overdraft: true` or `reserve` if it has either. The two exclude
 /// each other. `overdraft: reference` adds nothing.
-fn extended_digest(rule: &Rule, extensions: &Extensions) -> LimitDigest {
-    let option: &[u8] = match extensions.overdraft {
+fn extended_digest(rule: &Rule) -> LimitDigest {
+    let option: &[u8] = match rule.overdraft {
         Overdraft::On => b"overdraft",
-        _ if extensions.reserve => b"reserve",
+        _ if rule.reserve => b"reserve",
         _ => return rule.digest(),
     };
     let mut out = Encoder::new(DIGEST_KEY);
@@ -364,8 +370,8 @@ fn extended_digest(rule: &Rule, extensions: &Extensions) -> LimitDigest {
 }
 
 /// Adds a rule's queue to its digest, if it has one.
-fn with_queue(digest: LimitDigest, extensions: &Extensions) -> LimitDigest {
-    let Some(queue) = Queue::of(extensions) else {
+fn with_queue(digest: LimitDigest, rule: &Rule) -> LimitDigest {
+    let Some(queue) = rule.queue else {
         return digest;
     };
     let mut out = Encoder::new(DIGEST_KEY);
@@ -373,7 +379,7 @@ fn with_queue(digest: LimitDigest, extensions: &Extensions) -> LimitDigest {
     out.number(queue.size.into());
     out.number(queue.timeout_ns);
     // Only the presence of `fair_by` is hashed, because adapters name its attribute differently.
-    if queue::fair_by(extensions).is_some() {
+    if rule.queue_fair_by.is_some() {
         out.text(b"fair");
     }
     LimitDigest(out.finish())
@@ -383,15 +389,15 @@ fn with_queue(digest: LimitDigest, extensions: &Extensions) -> LimitDigest {
 /// `of_attribute` gives the digest of a derived attribute.
 fn with_prices(
     digest: LimitDigest,
-    extensions: &Extensions,
+    rule: &Rule,
     of_attribute: impl Fn(&str) -> Option<u64>,
 ) -> LimitDigest {
-    if !price::is_set(extensions) {
+    if !rule.has_price() {
         return digest;
     }
     let mut out = Encoder::new(DIGEST_KEY);
     out.number(digest.0);
-    for (kind, price) in price::all(extensions) {
+    for (kind, price) in price::all(rule) {
         out.text(format!("{} {price}", kind.key()).as_bytes());
         for derivation in price.names().filter_map(&of_attribute) {
             out.number(derivation);
@@ -420,19 +426,18 @@ pub(crate) fn digests_of(rules: &[Rule], attributes: &Attributes) -> Vec<LimitDi
 fn full_digest(rule: &Rule, attributes: &Attributes, derivations: &[u64]) -> LimitDigest {
     let scope = attributes.scope(&rule.domain);
     let of_attribute = |name: &str| Some(derivations[scope.position(name.as_bytes())?]);
-    let extensions = attributes.extensions(rule);
-    let digest = with_queue(extended_digest(rule, extensions), extensions);
-    let digest = with_prices(digest, extensions, of_attribute);
+    let digest = with_queue(extended_digest(rule), rule);
+    let digest = with_prices(digest, rule, of_attribute);
     let derived = dependencies::derived(rule, attributes);
     let has_flags = dependencies::flags(rule).next().is_some();
-    if derived.is_empty() && !has_flags && extensions.ban_seconds.is_none() {
+    if derived.is_empty() && !has_flags && rule.ban_seconds.is_none() {
         return digest;
     }
     let mut out = Encoder::new(DIGEST_KEY);
     out.number(digest.0);
-    out.number(extensions.ban_seconds.unwrap_or(0).into());
+    out.number(rule.ban_seconds.unwrap_or(0).into());
     // Without `ban_after`, the first denial starts a ban.
-    out.number(extensions.ban_after.unwrap_or(1).into());
+    out.number(rule.ban_after.unwrap_or(1).into());
     for switch in [rule.switch.as_ref(), rule.charge_switch()] {
         out.text(switch.map_or("", |switch| switch.word()).as_bytes());
     }
@@ -455,6 +460,7 @@ fn derivation_digest(derivation: &Derivation) -> u64 {
     match derivation {
         Derivation::ClientAddress {
             trusted_proxies,
+            ipv4_prefix,
             ipv6_prefix,
             ..
         } => {
@@ -464,9 +470,9 @@ fn derivation_digest(derivation: &Derivation) -> u64 {
                 out.text(entry.as_bytes());
             }
             // The default is not hashed, which keeps the digest of earlier releases.
-            if trusted_proxies.ipv4_prefix != Prefixes::WHOLE.ipv4 {
+            if *ipv4_prefix != Prefixes::WHOLE.ipv4 {
                 out.text(b"ipv4_prefix");
-                out.byte(trusted_proxies.ipv4_prefix);
+                out.byte(*ipv4_prefix);
             }
         }
         Derivation::Capture { pattern, .. } => {

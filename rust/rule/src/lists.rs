@@ -26,7 +26,7 @@
 
 use std::sync::Arc;
 
-use super::{dependencies, price, queue};
+use super::{dependencies, price};
 pub use crate::attributes::list::{BARE_VALUE, BadLine, Builder, Bytes, List, Snapshot, Status};
 pub use crate::attributes::list::{Location, Remote, Source};
 use crate::attributes::{Attribute, Attributes, Derivation};
@@ -110,9 +110,8 @@ pub fn is_only_tested(rules: &[Rule], attributes: &Attributes, lookup: &Attribut
     );
     let mut inputs = others.iter().flat_map(|other| other.derivation.inputs());
     let reads = |rule: &Rule| {
-        let fair_by = queue::fair_by(attributes.extensions(rule));
-        let mut priced =
-            price::all(attributes.extensions(rule)).flat_map(|(_, price)| price.names());
+        let fair_by = rule.queue_fair_by.as_ref();
+        let mut priced = price::all(rule).flat_map(|(_, price)| price.names());
         priced.any(|input| input == name)
             || fair_by.is_some_and(|by| by == name)
             || dependencies::reads_value(rule, name.as_bytes())

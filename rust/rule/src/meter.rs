@@ -11,7 +11,6 @@
 //! limits that an attribute selects, share its counters and so its unit.
 
 use crate::error::RuleError;
-use crate::extensions::Extensions;
 use crate::limits::IN_FLIGHT_NS;
 use crate::rate::Rate;
 use crate::rule::{Mode, Rule};
@@ -67,13 +66,13 @@ impl Meter {
 
     /// The meter of a rule. A rule that is disabled, unlimited or denies everything has no
     /// counters, and gets the plain meter.
-    pub(crate) fn of(rule: &Rule, extensions: &Extensions, name: u64) -> Meter {
+    pub(crate) fn of(rule: &Rule, name: u64) -> Meter {
         if !rule.mode.counts() {
             return Meter::PLAIN;
         }
         let holds = if rule.is_concurrency() {
             Holds::Slot
-        } else if extensions.reserve {
+        } else if rule.reserve {
             Holds::Reservation
         } else {
             Holds::Nothing

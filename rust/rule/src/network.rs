@@ -201,16 +201,14 @@ impl Prefixes {
 
     /// The prefixes of a `client_address`, the attribute that finds a client behind trusted
     /// proxies; `None` for any other kind of attribute.
-    ///
-    /// `trusted_proxies` carries the IPv4 prefix, because the released variant cannot gain a field.
     pub fn of(derivation: &Derivation) -> Option<Prefixes> {
         match derivation {
             Derivation::ClientAddress {
-                trusted_proxies,
+                ipv4_prefix,
                 ipv6_prefix,
                 ..
             } => Some(Prefixes {
-                ipv4: trusted_proxies.ipv4_prefix,
+                ipv4: *ipv4_prefix,
                 ipv6: *ipv6_prefix,
             }),
             _ => None,

@@ -10,7 +10,6 @@ use std::fmt;
 
 use crate::duration::shorten;
 use crate::error::RuleError;
-use crate::extensions::Extensions;
 use crate::rule::Rule;
 
 /// A set of whole percentages from 1 to 100. Bit 80 stands for 80%.
@@ -18,12 +17,6 @@ use crate::rule::Rule;
 pub struct Thresholds(u128);
 
 impl Thresholds {
-    /// The thresholds of the rule with these options; empty without `notify`.
-    #[inline]
-    pub fn of(extensions: &Extensions) -> Thresholds {
-        extensions.notify.as_deref().copied().unwrap_or_default()
-    }
-
     /// Parses percentages that are separated by commas, such as `80%,100%`.
     pub(crate) fn parse(text: &str) -> Result<Thresholds, RuleError> {
         let mut bits = 0;
@@ -64,12 +57,6 @@ impl fmt::Display for Thresholds {
     }
 }
 
-/// Whether a rule has `notify`.
-#[inline(always)]
-pub fn is_set(extensions: &Extensions) -> bool {
-    extensions.notify.is_some()
-}
-
 /// Reads `80%`. The number is parsed as a float, so that `50.0%` is accepted and `99.5%` gets a
 /// precise error.
 fn parse_percent(word: &str) -> Result<u8, RuleError> {
@@ -92,8 +79,8 @@ fn parse_percent(word: &str) -> Result<u8, RuleError> {
 
 /// Refuses `notify` in a rule that has no periods: a concurrency limit, or a token bucket
 /// (`burst`).
-pub(crate) fn check(rule: &Rule, extensions: &Extensions) -> Result<(), RuleError> {
-    let first = if !is_set(extensions) {
+pub(crate) fn check(rule: &Rule) -> Result<(), RuleError> {
+    let first = if rule.notify.is_none() {
         return Ok(());
     } else if rule.is_concurrency() {
         "concurrency"
@@ -138,7 +125,7 @@ mod tests {
             let text = policy(&format!("rate: 9r/d\n  notify: {written}"));
             let printed = policy_to_yaml(&parse_limits("p.yaml", &text).unwrap());
             for text in [text, printed] {
-                let found = Thresholds::of(table(&text).extensions(0));
+                let found = table(&text).notify(0).unwrap_or_default();
                 assert_eq!(Vec::from_iter(found.iter()), expected, "{text}");
             }
         }

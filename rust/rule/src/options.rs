@@ -4,22 +4,16 @@
 //! Each row gives an option's key, how its text is stored, and how to print its value, so an option
 //! is defined once for all of those uses. A reader passes each option that it finds to a `Draft`,
 //! and then builds the rule.
-//!
-//! An option is stored in one of two places. The older options are text fields of `RuleSpec`, which
-//! is validated into a `Rule`. Those released types cannot gain fields, so a new option takes a row
-//! here and a field in [`Extensions`].
 
 use crate::duration::{DurationText, IN_FLIGHT, parse_duration_ns, shorten};
 use crate::error::{Notice, RuleError};
-use crate::extensions::Extensions;
-use crate::limits::DEFAULT_ERROR_BUDGET_PPM;
 use crate::notify::Thresholds;
 use crate::overdraft::Overdraft;
 use crate::policy::print::{self, scalar};
-use crate::price::{self, Kind, Price};
-use crate::queue::{self, Queue};
-use crate::rate::{Rate, parse_ppm};
-use crate::reference::{drop_native_notices, parse_metadata};
+use crate::price::{Kind, Price};
+use crate::queue::{self};
+use crate::rate::Rate;
+use crate::reference::parse_metadata;
 use crate::rule::{Mode, Rule};
 use crate::scalar::parse_bool;
 use crate::spec::RuleSpec;
@@ -29,9 +23,9 @@ const BAN_SECONDS_MAX: u64 = 30 * 86_400;
 const BAN_AFTER_MAX: u32 = 1_000_000;
 
 /// Gives a value of an option as YAML, or `None` if the rule has none.
-type Value = fn(&Rule, &Extensions) -> Option<String>;
+type Value = fn(&Rule) -> Option<String>;
 /// Validates an option's text, and stores the result.
-type Parse = fn(&mut Extensions, &str) -> Result<(), RuleError>;
+type Parse = fn(&mut RuleSpec, &str) -> Result<(), RuleError>;
 
 /// One option of a rule.
 #[derive(Clone, Copy, Debug)]
@@ -53,10 +47,8 @@ pub struct RuleOption {
 pub(crate) enum Input {
     /// Into this field of the spec, unchecked until the rule is built.
     Spec(fn(&mut RuleSpec) -> &mut Option<String>),
-    /// To a parser, which checks it at once and stores it in `Extensions`.
-    Extension(Parse),
-    /// The option stands for several settings of the spec.
-    Shorthand(fn(&mut RuleSpec, &str) -> Result<(), RuleError>),
+    /// To a parser, which checks it at once and stores it in the spec.
+    Parsed(Parse),
     /// The option has its own YAML reader, usually because it is a list or a mapping, so
     /// `Draft::set` ignores it.
     Structured,
@@ -65,137 +57,117 @@ pub(crate) enum Input {
 /// Every option but `name`, in the order in which they are printed. A row has the key, where its
 /// text goes, and its value in a rule. Printing omits a value that equals the default.
 pub static OPTIONS: &[RuleOption] = &[
-    spec(
-        "domain",
-        |spec| &mut spec.domain,
-        |rule, _| yaml(&rule.domain),
-    ),
+    spec("domain", |spec| &mut spec.domain, |rule| yaml(&rule.domain)),
     spec(
         "limiter",
         |spec| &mut spec.limiter,
-        |rule, _| yaml(&rule.limiter),
+        |rule| yaml(&rule.limiter),
     )
-    .with_default(|rule, _| yaml(&rule.name)),
+    .with_default(|rule| yaml(&rule.name)),
     spec(
         "match",
         |spec| &mut spec.matching,
-        |rule, _| yaml(rule.matching.word()),
+        |rule| yaml(rule.matching.word()),
     )
-    .with_default(|_, _| yaml("all"))
+    .with_default(|_| yaml("all"))
     .yaml_only(),
     // A window defaults to the period in which the rate is written, and a bucket to the whole
     // window.
     spec("rate", |spec| &mut spec.rate, rate).with_default(default_rate),
     spec("window", |spec| &mut spec.window, window)
-        .with_default(|rule, _| yaml(DurationText(rule.period_ns()))),
+        .with_default(|rule| yaml(DurationText(rule.period_ns()))),
     spec("bucket", |spec| &mut spec.bucket, bucket).with_default(window),
     spec(
         "sliding",
         |spec| &mut spec.sliding,
-        |rule, _| yaml(rule.algorithm.sliding()?.word()),
+        |rule| yaml(rule.algorithm.sliding()?.word()),
     )
-    .with_default(|_, _| yaml("live")),
+    .with_default(|_| yaml("live")),
     spec(
         "burst",
         |spec| &mut spec.burst,
-        |rule, _| yaml(rule.algorithm.burst()?),
+        |rule| yaml(rule.algorithm.burst()?),
     ),
-    option(
-        "concurrency",
-        Input::Shorthand(set_concurrency),
-        concurrency,
-    ),
-    extension("queue", set_queue, |_, ext| yaml(Queue::of(ext)?.size)),
-    extension("queue_timeout", set_queue_timeout, |_, ext| {
-        yaml(DurationText(Queue::of(ext)?.timeout_ns))
+    parsed("concurrency", set_concurrency, concurrency),
+    parsed("queue", set_queue, |rule| yaml(rule.queue?.size)),
+    parsed("queue_timeout", set_queue_timeout, |rule| {
+        yaml(DurationText(rule.queue?.timeout_ns))
     }),
-    extension("queue_fair_by", set_queue_fair_by, |_, ext| {
-        yaml(queue::fair_by(ext)?)
+    parsed("queue_fair_by", set_queue_fair_by, |rule| {
+        yaml(rule.queue_fair_by.as_ref()?)
     }),
-    extension("reserve", set_reserve, |_, ext| {
-        Some(ext.reserve.to_string())
+    parsed("reserve", set_reserve, |rule| {
+        Some(rule.reserve.to_string())
     })
     .with_default(FALSE),
-    structured("estimate", |_, ext| {
-        Some(Price::of(ext, Kind::Estimate)?.to_string())
+    structured("estimate", |rule| {
+        Some(Price::of(rule, Kind::Estimate)?.to_string())
     }),
-    structured("cost", |_, ext| {
-        Some(Price::of(ext, Kind::Cost)?.to_string())
+    structured("cost", |rule| {
+        Some(Price::of(rule, Kind::Cost)?.to_string())
     }),
-    extension("expiry", set_expiry, |_, ext| {
-        yaml(DurationText(ext.expiry_ns?))
+    parsed("expiry", set_expiry, |rule| {
+        yaml(DurationText(rule.expiry_ns?))
     })
     .yaml_only(),
-    extension("delay", set_delay, |_, ext| yaml(ext.delay?)),
-    extension("ban", set_ban, |_, ext| {
-        yaml(DurationText(u64::from(ext.ban_seconds?) * SECOND_NS))
-    }),
-    extension("ban_after", set_ban_after, |_, ext| yaml(ext.ban_after?)),
-    extension("notify", set_notify, |_, ext| yaml(ext.notify.as_ref()?)),
+    parsed("delay", set_delay, |rule| yaml(rule.delay?)),
+    parsed("ban", set_ban, |rule| yaml(DurationText(rule.ban_ns()?))),
+    parsed("ban_after", set_ban_after, |rule| yaml(rule.ban_after?)),
+    parsed("notify", set_notify, |rule| yaml(rule.notify.as_ref()?)),
     spec(
         "cardinality",
         |spec| &mut spec.cardinality,
-        |rule, _| yaml(rule.cardinality?),
+        |rule| yaml(rule.cardinality?),
     ),
-    spec(
-        "mode",
-        |spec| &mut spec.mode,
-        |rule, _| yaml(rule.mode_word()),
-    )
-    .with_default(|_, _| yaml("enforce")),
-    structured("if_flag", |rule, _| flag(rule, "if_flag")),
-    structured("unless_flag", |rule, _| flag(rule, "unless_flag")),
-    spec(
-        "pace",
-        |spec| &mut spec.pace,
-        |rule, ext| yaml(ext.pace_word(rule)),
-    )
-    .with_default(|_, _| yaml("fast")),
+    spec("mode", |spec| &mut spec.mode, |rule| yaml(rule.mode_word()))
+        .with_default(|_| yaml("enforce")),
+    structured("if_flag", |rule| flag(rule, "if_flag")),
+    structured("unless_flag", |rule| flag(rule, "unless_flag")),
+    spec("pace", |spec| &mut spec.pace, |rule| yaml(rule.pace.word()))
+        .with_default(|_| yaml("fast")),
     spec(
         "members",
         |spec| &mut spec.members,
-        |rule, _| yaml(rule.pace.members()?),
+        |rule| yaml(rule.pace.members()?),
     ),
-    structured("last", |rule, _| Some(rule.last.to_string())).with_default(FALSE),
+    structured("last", |rule| Some(rule.last.to_string())).with_default(FALSE),
     // No default is listed, because a written 1% overrides the member's default and must be
     // printed.
     spec("error_budget", |spec| &mut spec.error_budget, error_budget),
-    extension("overdraft", set_overdraft, |_, ext| {
-        Some(ext.overdraft.word().to_owned())
+    parsed("overdraft", set_overdraft, |rule| {
+        Some(rule.overdraft.word().to_owned())
     })
     .with_default(FALSE),
-    extension("reference", set_reference, |_, ext| yaml(ext.reference?)).yaml_only(),
-    extension("metadata", set_metadata, |_, ext| {
-        yaml(ext.metadata.as_ref()?)
+    parsed("reference", set_reference, |rule| yaml(rule.reference?)).yaml_only(),
+    parsed("metadata", set_metadata, |rule| {
+        yaml(rule.metadata.as_ref()?)
     })
     .yaml_only(),
-    structured("replaces", |rule, _| print::names(&rule.replaces)),
-    structured("metric_values", |rule, _| print::names(&rule.metric_values)),
-    structured("only_if", |rule, _| print::conditions(&rule.only_if)),
-    structured("except_if", |rule, _| print::conditions(&rule.except_if)),
-    structured("tiers", |rule, _| {
+    structured("replaces", |rule| print::names(&rule.replaces)),
+    structured("metric_values", |rule| print::names(&rule.metric_values)),
+    structured("only_if", |rule| print::conditions(&rule.only_if)),
+    structured("except_if", |rule| print::conditions(&rule.except_if)),
+    structured("tiers", |rule| {
         rule.listed_tiers().as_ref().map(print::tiers)
     }),
-    structured("limit_from", |rule, _| {
+    structured("limit_from", |rule| {
         yaml(String::from_utf8_lossy(rule.limit_from()?))
     }),
-    structured("charge", |rule, _| rule.charge.as_ref().map(print::charge)),
-    structured("log", |rule, _| rule.log.as_ref().map(print::log)),
-    structured("raw_body", |rule, _| {
+    structured("charge", |rule| rule.charge.as_ref().map(print::charge)),
+    structured("log", |rule| rule.log.as_ref().map(print::log)),
+    structured("raw_body", |rule| {
         yaml(rule.denial.as_ref()?.body.as_ref()?)
     }),
-    structured("raw_body_type", |rule, _| {
+    structured("raw_body_type", |rule| {
         yaml(rule.denial.as_ref()?.content_type.as_ref()?)
     }),
-    structured("raw_headers", |rule, _| {
-        print::headers(rule.denial.as_ref()?)
-    }),
-    structured("descriptors", |rule, _| {
+    structured("raw_headers", |rule| print::headers(rule.denial.as_ref()?)),
+    structured("descriptors", |rule| {
         Some(print::descriptors(&rule.descriptors))
     }),
 ];
 
-const FALSE: Value = |_, _| Some("false".to_owned());
+const FALSE: Value = |_| Some("false".to_owned());
 
 const fn option(key: &'static str, input: Input, value: Value) -> RuleOption {
     RuleOption {
@@ -203,7 +175,7 @@ const fn option(key: &'static str, input: Input, value: Value) -> RuleOption {
         input,
         in_directives: true,
         value,
-        default: |_, _| None,
+        default: |_| None,
     }
 }
 
@@ -216,9 +188,9 @@ const fn spec(
     option(key, Input::Spec(field), value)
 }
 
-/// An option that is parsed into [`Extensions`].
-const fn extension(key: &'static str, parse: Parse, value: Value) -> RuleOption {
-    option(key, Input::Extension(parse), value)
+/// An option that is parsed at once.
+const fn parsed(key: &'static str, parse: Parse, value: Value) -> RuleOption {
+    option(key, Input::Parsed(parse), value)
 }
 
 /// An option that has a YAML reader of its own.
@@ -240,9 +212,9 @@ impl RuleOption {
     }
 
     /// The option's value as YAML, unless omitting it means the same.
-    pub fn unless_default(&self, rule: &Rule, extensions: &Extensions) -> Option<String> {
-        let value = (self.value)(rule, extensions)?;
-        let default = (self.default)(rule, extensions);
+    pub fn unless_default(&self, rule: &Rule) -> Option<String> {
+        let value = (self.value)(rule)?;
+        let default = (self.default)(rule);
         if default.as_ref() == Some(&value) {
             return None;
         }
@@ -250,50 +222,25 @@ impl RuleOption {
     }
 
     /// The option's value for [`differences`], which ignores a rate that the mode does not use.
-    fn compared(&self, rule: &Rule, extensions: &Extensions) -> Option<String> {
+    fn compared(&self, rule: &Rule) -> Option<String> {
         if self.key == "rate" && matches!(rule.mode, Mode::DenyAll | Mode::Unlimited) {
             return None;
         }
-        (self.value)(rule, extensions)
+        (self.value)(rule)
     }
 }
 
-impl Extensions {
-    /// Sets the option `key`, if it is stored in `Extensions`. Any other key is ignored.
+impl RuleSpec {
+    /// Sets the option `key`, if it is parsed at once. Any other key is ignored.
     ///
     /// # Errors
     /// `text` is not a valid value.
     pub fn set(&mut self, key: &str, text: &str) -> Result<(), RuleError> {
         let option = OPTIONS.iter().find(|option| option.key == key);
         match option.map(|option| option.input) {
-            Some(Input::Extension(parse)) => parse(self, text),
+            Some(Input::Parsed(parse)) => parse(self, text),
             _ => Ok(()),
         }
-    }
-
-    /// [`Rule::describe`], followed by these options, except those at their default.
-    ///
-    /// `overdraft: reference` and a bare `reference: tree` are left out too. They only say that the
-    /// rule was converted from an envoyproxy/ratelimit file.
-    pub fn describe(&self, rule: &Rule) -> String {
-        let mut line = rule.describe();
-        if self.exact {
-            line += " pace=exact";
-        }
-        for option in OPTIONS {
-            if !matches!(option.input, Input::Extension(_)) {
-                continue;
-            }
-            match option.unless_default(rule, self).as_deref() {
-                None | Some("reference" | "tree") => {}
-                Some("true") => line += &format!(" {}", option.key),
-                Some(value) => line += &format!(" {}={value}", option.key),
-            }
-        }
-        for (kind, price) in price::all(self) {
-            line += &format!(" {}={price}", kind.key());
-        }
-        line
     }
 }
 
@@ -304,27 +251,22 @@ pub fn directive_options() -> impl Iterator<Item = &'static RuleOption> + Clone 
 
 /// Each option in which two rules differ: its key, and its old and new value, each shortened to one
 /// line.
-pub fn differences(
-    old: (&Rule, &Extensions),
-    new: (&Rule, &Extensions),
-) -> Vec<(&'static str, String, String)> {
+pub fn differences(old: &Rule, new: &Rule) -> Vec<(&'static str, String, String)> {
     let mut all = Vec::new();
     if old == new {
         return all;
     }
-    let (old_rule, old_extensions) = old;
-    let (new_rule, new_extensions) = new;
     for option in OPTIONS {
-        let was = option.compared(old_rule, old_extensions);
-        let is = option.compared(new_rule, new_extensions);
+        let was = option.compared(old);
+        let is = option.compared(new);
         if was != is {
             all.push((option.key, print::summary(was), print::summary(is)));
         }
     }
     // A limit beyond 32 bits is counted in units of several hits. The unit is no option, but a
     // change of it restarts the counters, so it is reported.
-    let old_unit = old_rule.unit();
-    let new_unit = new_rule.unit();
+    let old_unit = old.unit();
+    let new_unit = new.unit();
     if old_unit != new_unit {
         all.push(("hits per count", old_unit.to_string(), new_unit.to_string()));
     }
@@ -336,8 +278,6 @@ pub fn differences(
 pub struct Draft {
     /// The options that become a [`Rule`].
     pub spec: RuleSpec,
-    /// The options that `Rule` has no field for.
-    pub extensions: Extensions,
     /// The invalid values so far, which `build` reports together with its own errors.
     errors: Vec<RuleError>,
 }
@@ -350,27 +290,17 @@ impl Draft {
                 *field(&mut self.spec) = Some(text.to_owned());
                 Ok(())
             }
-            Input::Extension(parse) => parse(&mut self.extensions, text),
-            Input::Shorthand(set) => set(&mut self.spec, text),
+            Input::Parsed(parse) => parse(&mut self.spec, text),
             Input::Structured => Ok(()),
         };
         if let Err(error) = result {
             self.errors.push(error);
         }
-        // A `Rule` cannot tell a written 1% from the default, so the extensions record that.
-        let budget = self.spec.error_budget.as_deref().map(parse_ppm);
-        self.extensions.error_budget_explicit = budget == Some(Ok(DEFAULT_ERROR_BUDGET_PPM));
-        // The released `Pace` has no variant for `exact`, so the rule keeps `fast` as its fallback.
-        if option.key == "pace" {
-            let exact = self.spec.pace.take_if(|pace| pace == crate::pace::EXACT);
-            self.extensions.exact = exact.is_some();
-        }
     }
 
-    /// Whether [`Draft::extensions`] differs from its default, or one of its options was given an
-    /// invalid value.
-    pub fn is_extended(&self) -> bool {
-        !self.errors.is_empty() || self.extensions != *Extensions::NONE
+    /// The invalid values so far.
+    pub fn errors(&self) -> &[RuleError] {
+        &self.errors
     }
 
     /// Validates all options and builds the rule.
@@ -378,18 +308,8 @@ impl Draft {
     /// # Errors
     /// Every error of the rule.
     pub fn build(&self) -> Result<(Rule, Vec<Notice>), Vec<RuleError>> {
-        let mut built = self.spec.build_all();
-        // Some notices are wrong for a rule from an envoyproxy/ratelimit file, where a star inside
-        // a value is a wildcard.
-        if self.extensions.reference.is_some()
-            && let Ok((_, notices)) = &mut built
-        {
-            drop_native_notices(notices);
-        }
-        let mut errors = match &built {
-            Ok((rule, _)) => Vec::from_iter(self.extensions.check(rule).err()),
-            Err(errors) => errors.clone(),
-        };
+        let built = self.spec.build_all();
+        let mut errors = built.as_ref().err().cloned().unwrap_or_default();
         errors.extend_from_slice(&self.errors);
         if errors.is_empty() {
             built
@@ -405,7 +325,7 @@ fn yaml(value: impl ToString) -> Option<String> {
 
 /// The value of `rate`. A disabled rule still has one, because the rate sets its window, and so
 /// identifies its counters.
-fn rate(rule: &Rule, _: &Extensions) -> Option<String> {
+fn rate(rule: &Rule) -> Option<String> {
     if rule.is_concurrency() {
         return None;
     }
@@ -413,39 +333,36 @@ fn rate(rule: &Rule, _: &Extensions) -> Option<String> {
 }
 
 /// A rule that counts must have a rate. Any other rule gets a placeholder if it omits one.
-fn default_rate(rule: &Rule, _: &Extensions) -> Option<String> {
+fn default_rate(rule: &Rule) -> Option<String> {
     if rule.mode.counts() {
         return None;
     }
     yaml(Rate::UNUSED)
 }
 
-fn window(rule: &Rule, _: &Extensions) -> Option<String> {
+fn window(rule: &Rule) -> Option<String> {
     if rule.is_concurrency() {
         return None;
     }
     yaml(DurationText(rule.algorithm.window_ns()?))
 }
 
-fn bucket(rule: &Rule, _: &Extensions) -> Option<String> {
+fn bucket(rule: &Rule) -> Option<String> {
     if rule.is_concurrency() {
         return None;
     }
     yaml(DurationText(rule.algorithm.bucket_ns()?))
 }
 
-fn concurrency(rule: &Rule, _: &Extensions) -> Option<String> {
+fn concurrency(rule: &Rule) -> Option<String> {
     if !rule.is_concurrency() {
         return None;
     }
     Some(rule.algorithm.limit().to_string())
 }
 
-fn error_budget(rule: &Rule, extensions: &Extensions) -> Option<String> {
-    if !extensions.sets_error_budget(rule) {
-        return None;
-    }
-    Some(format!("{}ppm", rule.error_budget_ppm))
+fn error_budget(rule: &Rule) -> Option<String> {
+    Some(format!("{}ppm", rule.error_budget?))
 }
 
 fn flag(rule: &Rule, key: &str) -> Option<String> {
@@ -493,23 +410,23 @@ pub(crate) fn not_slots(text: &str) -> RuleError {
     }
 }
 
-fn set_queue(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
-    extensions.queue_size = Some(queue::parse_size(text)?);
+fn set_queue(spec: &mut RuleSpec, text: &str) -> Result<(), RuleError> {
+    spec.queue_size = Some(queue::parse_size(text)?);
     Ok(())
 }
 
-fn set_queue_timeout(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
-    extensions.queue_timeout_ns = Some(queue::parse_timeout(text)?);
+fn set_queue_timeout(spec: &mut RuleSpec, text: &str) -> Result<(), RuleError> {
+    spec.queue_timeout_ns = Some(queue::parse_timeout(text)?);
     Ok(())
 }
 
-fn set_queue_fair_by(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
-    extensions.queue_fair_by = Some(queue::parse_fair_by(text)?);
+fn set_queue_fair_by(spec: &mut RuleSpec, text: &str) -> Result<(), RuleError> {
+    spec.queue_fair_by = Some(queue::parse_fair_by(text)?);
     Ok(())
 }
 
-fn set_reserve(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
-    extensions.reserve = parse_bool(text).ok_or_else(|| RuleError::Malformed {
+fn set_reserve(spec: &mut RuleSpec, text: &str) -> Result<(), RuleError> {
+    spec.reserve = parse_bool(text).ok_or_else(|| RuleError::Malformed {
         setting: "reserve",
         text: shorten(text),
         why: "the estimate is the request's number of hits, not a setting".to_owned(),
@@ -519,7 +436,7 @@ fn set_reserve(extensions: &mut Extensions, text: &str) -> Result<(), RuleError>
 }
 
 /// Sets how long gabiond keeps a concurrency slot or a reservation that its caller never releases.
-fn set_expiry(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
+fn set_expiry(spec: &mut RuleSpec, text: &str) -> Result<(), RuleError> {
     const RANGE_NS: std::ops::RangeInclusive<u64> = 100_000_000..=7 * 86_400_000_000_000;
     let ns = parse_duration_ns("expiry", text)?;
     if !RANGE_NS.contains(&ns) {
@@ -529,23 +446,23 @@ fn set_expiry(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> 
             why: "it is 100ms to 1w".to_owned(),
         });
     }
-    extensions.expiry_ns = Some(ns);
+    spec.expiry_ns = Some(ns);
     Ok(())
 }
 
 /// Sets how many excess requests of a token bucket nginx serves before it delays the rest.
-fn set_delay(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
+fn set_delay(spec: &mut RuleSpec, text: &str) -> Result<(), RuleError> {
     let requests = text.parse().map_err(|_| RuleError::Malformed {
         setting: "delay",
         text: shorten(text),
         why: "it is not a number of requests".to_owned(),
         hint: "a whole number from 0",
     })?;
-    extensions.delay = Some(requests);
+    spec.delay = Some(requests);
     Ok(())
 }
 
-fn set_ban(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
+fn set_ban(spec: &mut RuleSpec, text: &str) -> Result<(), RuleError> {
     let ns = parse_duration_ns("ban", text)?;
     if ns % SECOND_NS != 0 || !(1..=BAN_SECONDS_MAX).contains(&(ns / SECOND_NS)) {
         return Err(RuleError::OutOfRange {
@@ -554,11 +471,11 @@ fn set_ban(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
             why: "it is a whole number of seconds from 1s to 30d".to_owned(),
         });
     }
-    extensions.ban_seconds = u32::try_from(ns / SECOND_NS).ok();
+    spec.ban_seconds = u32::try_from(ns / SECOND_NS).ok();
     Ok(())
 }
 
-fn set_ban_after(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
+fn set_ban_after(spec: &mut RuleSpec, text: &str) -> Result<(), RuleError> {
     let Ok(denials @ 1..=BAN_AFTER_MAX) = text.trim().parse() else {
         return Err(RuleError::Malformed {
             setting: "ban_after",
@@ -567,28 +484,28 @@ fn set_ban_after(extensions: &mut Extensions, text: &str) -> Result<(), RuleErro
             hint: "a whole number from 1 to 1000000",
         });
     };
-    extensions.ban_after = Some(denials);
+    spec.ban_after = Some(denials);
     Ok(())
 }
 
-fn set_notify(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
-    extensions.notify = Some(Thresholds::parse(text)?.into());
+fn set_notify(spec: &mut RuleSpec, text: &str) -> Result<(), RuleError> {
+    spec.notify = Some(Thresholds::parse(text)?);
     Ok(())
 }
 
-fn set_overdraft(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
-    extensions.overdraft = Overdraft::parse(text)?;
+fn set_overdraft(spec: &mut RuleSpec, text: &str) -> Result<(), RuleError> {
+    spec.overdraft = Overdraft::parse(text)?;
     Ok(())
 }
 
 /// Marks the rule as a node of an envoyproxy/ratelimit descriptor tree, with the settings of that
 /// service that native rules lack.
-fn set_reference(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
-    extensions.reference = Some(text.parse()?);
+fn set_reference(spec: &mut RuleSpec, text: &str) -> Result<(), RuleError> {
+    spec.reference = Some(text.parse()?);
     Ok(())
 }
 
-fn set_metadata(extensions: &mut Extensions, text: &str) -> Result<(), RuleError> {
-    extensions.metadata = Some(parse_metadata(text)?);
+fn set_metadata(spec: &mut RuleSpec, text: &str) -> Result<(), RuleError> {
+    spec.metadata = Some(parse_metadata(text)?);
     Ok(())
 }

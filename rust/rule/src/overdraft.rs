@@ -9,7 +9,7 @@ use crate::scalar::parse_bool;
 /// A caller that learns a cost only afterwards first checks with 0 hits, and later reports the
 /// cost. The work is done by then, so the cost has to be recorded even if it does not fit.
 ///
-/// Overdrafts work with every algorithm, but exclude `pace=paced` and `strict`, since a member
+/// Overdrafts work with every algorithm, but exclude `pace=strict`, since a member
 /// cannot both stay within its share and overdraw it. The option is not in the counter identity,
 /// and only [`Overdraft::On`] changes the digest.
 ///

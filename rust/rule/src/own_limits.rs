@@ -107,8 +107,8 @@ pub(crate) struct Basis {
     pub(crate) algorithm: Algorithm,
     /// The hits in one unit of a window's count.
     pub(crate) unit: u32,
-    /// Whether the members of the cluster divide a limit among them, as with `pace: paced`. A limit
-    /// from `limit_from` must then fit 32 bits.
+    /// Whether the members of the cluster divide a limit among them, as with `pace: strict`. A
+    /// limit from `limit_from` must then fit 32 bits.
     pub(crate) has_shares: bool,
 }
 
@@ -125,7 +125,7 @@ impl Basis {
             period_ns: rule.period_ns(),
             algorithm: rule.algorithm,
             unit,
-            has_shares: rule.pace != crate::Pace::Fast,
+            has_shares: rule.pace.is_strict(),
         }
     }
 
@@ -240,7 +240,7 @@ impl Basis {
     /// Clamps a window's limit to what the rule can count. A limit that needs the key's coarse row,
     /// since the ordinary row cannot hold it, has `u32::MAX` units.
     ///
-    /// Paced and concurrency limits have no coarse row, so they must fit 32 bits, in which
+    /// Strict and concurrency limits have no coarse row, so they must fit 32 bits, in which
     /// `u32::MAX` is reserved. A rule with a unit above 1 puts at most `UNITS_MAX` units in the
     /// ordinary row, which leaves room for refunds and for hits past the limit.
     // spec: bud-3
@@ -578,10 +578,10 @@ impl Checker {
     pub fn of_table(table: &RuleTable, lookup: &Attribute) -> Checker {
         let attributes = table.attributes().attributes();
         let rules = attributes.rules_seeing(lookup, table.rules());
-        let mut options = rules.clone().map(|rule| attributes.extensions(rule));
         Checker {
-            has_weights: options
-                .any(|extensions| super::price::has_weights(extensions, &lookup.name)),
+            has_weights: rules
+                .clone()
+                .any(|rule| super::price::has_weights(rule, &lookup.name)),
             ..Checker::new(rules, &lookup.name)
         }
     }

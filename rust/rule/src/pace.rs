@@ -1,9 +1,9 @@
 //! Parses and validates `pace` and `members`, which set how members divide a limit.
 //!
-//! A *member* is one instance in the cluster. Each member decides from counts that reach it with a
-//! delay, so several members can together admit more than the limit. The default pace, `fast`,
-//! accepts that excess. `paced` and `strict` reduce it by giving each member only a share of the
-//! limit, at the risk of denying early. `gabion-admit` computes the shares. spec: pace-1
+//! Each member decides from counts that reach it with a delay, so several members can together
+//! admit more than the limit. The default pace, `fast`, accepts that excess. `exact` avoids it by
+//! asking the key's owner, and `strict` by giving each member a fixed share of the limit.
+// spec: pace-1
 
 use crate::algorithm::Algorithm;
 use crate::error::RuleError;
@@ -14,20 +14,15 @@ const HITS_PER_MEMBER_MIN: u64 = 4;
 /// The largest value of `members`.
 const MEMBERS_MAX: u32 = 65_535;
 
-/// The value of `pace` that sets [`crate::Extensions::exact`]. Each request then asks the one
-/// member that owns its key. The released `Pace` has no variant for that, so such a rule has
-/// `Fast`.
-pub(crate) const EXACT: &str = "exact";
-
 /// How the members share a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub enum Pace {
     /// Each member admits up to the whole limit, based on the cluster-wide count that it knows.
     #[default]
     Fast,
-    /// Each member may use only a share of the remaining budget, which reduces the excess caused by
-    /// hits that are not yet replicated.
-    Paced,
+    /// Each request asks the one member that owns its key. A request that cannot ask is decided as
+    /// under `Fast`.
+    Exact,
     /// Each member has a fixed share of the limit, so the cluster never exceeds it as long as their
     /// ordinals are unique.
     Strict {
@@ -41,14 +36,14 @@ pub enum Pace {
 }
 
 impl Pace {
-    /// The values of `pace` that a [`crate::RuleSpec`] takes. Policies also take `exact`.
-    pub const WORDS: [&'static str; 3] = ["fast", "paced", "strict"];
+    /// The values of `pace`.
+    pub const WORDS: [&'static str; 3] = ["fast", "exact", "strict"];
 
     /// The value as written in a configuration.
     pub fn word(self) -> &'static str {
         match self {
             Pace::Fast => "fast",
-            Pace::Paced => "paced",
+            Pace::Exact => "exact",
             Pace::Strict { .. } => "strict",
         }
     }
@@ -61,11 +56,17 @@ impl Pace {
         }
     }
 
+    /// Whether the members divide the limit into fixed shares.
+    #[inline]
+    pub fn is_strict(self) -> bool {
+        matches!(self, Pace::Strict { .. })
+    }
+
     /// `members=` of a strict rule.
     pub fn members(self) -> Option<u32> {
         match self {
             Pace::Strict { members, .. } => Some(members),
-            Pace::Fast | Pace::Paced => None,
+            Pace::Fast | Pace::Exact => None,
         }
     }
 }
@@ -103,16 +104,15 @@ pub(crate) fn pace_of(
             second: "members",
             why: "only pace=strict has a fixed number of members; leave members= out",
         }),
-        (Some("paced"), None) => Ok(Pace::Paced),
+        (Some("exact"), None) => Ok(Pace::Exact),
         _ => Ok(Pace::Fast),
     }
 }
 
-/// Rejects settings that are incompatible with `paced` or `strict`.
+/// Rejects settings that are incompatible with `strict`.
 ///
-/// Both divide a window among the members, so they exclude `burst`. `strict` divides one limit, so
-/// it also excludes tiers, and needs at least [`HITS_PER_MEMBER_MIN`] hits for each member. *Tiers*
-/// are several limits, among which an attribute selects.
+/// It divides the one limit of a window among the members, so it excludes `burst` and tiers, and
+/// needs at least [`HITS_PER_MEMBER_MIN`] hits for each member.
 ///
 /// `algorithm` is `None` if the rule's limit is invalid, which is reported elsewhere.
 pub(crate) fn check_pace(
@@ -121,9 +121,7 @@ pub(crate) fn check_pace(
     has_tiers: bool,
     algorithm: Option<&Algorithm>,
 ) -> Option<RuleError> {
-    if pace == Pace::Fast {
-        return None;
-    }
+    let members = pace.members()?;
     if has_burst {
         return Some(RuleError::Conflict {
             first: "burst",
@@ -131,7 +129,6 @@ pub(crate) fn check_pace(
             why: "a token bucket has no window to share; use pace=exact or fast",
         });
     }
-    let members = pace.members()?;
     if has_tiers {
         return Some(RuleError::Conflict {
             first: "tiers",

@@ -22,7 +22,6 @@
 use std::collections::BTreeMap;
 
 use crate::error::RuleError;
-use crate::extensions::Extensions;
 use crate::index::Index;
 use crate::limits::{
     MAX_NEVER_MATCH_COMPARISONS, MAX_SIGNATURES_PER_GROUP, MAX_SUGGESTED_LIMITERS,
@@ -56,18 +55,18 @@ fn numbers(rules: &[Rule]) -> BTreeMap<(&str, &str), u32> {
 
 impl Replacing {
     /// Ignores unknown names, which [`unknown_replaced`] reports.
-    pub(crate) fn of(rules: &[Rule], extensions: &[Extensions]) -> Self {
+    pub(crate) fn of(rules: &[Rule]) -> Self {
         if rules.iter().all(|rule| rule.replaces.is_empty()) {
             return Self::default();
         }
         let numbers = numbers(rules);
         let mut replacing = Self::default();
-        for (rule, extensions) in rules.iter().zip(extensions) {
+        for rule in rules {
             let domain = rule.domain.as_str();
             // An unlimited rule cannot be replaced. The exception is an envoyproxy/ratelimit limit
             // of zero in shadow or quota mode. That is converted to an unlimited rule only because
             // it must not deny, and is still a limit in that service.
-            let is_zero = extensions.reference.is_some_and(|entry| entry.zero);
+            let is_zero = rule.reference.is_some_and(|entry| entry.zero);
             let limiter = match numbers.get(&(domain, rule.limiter.as_str())) {
                 Some(&number) if rule.mode != Mode::Unlimited || is_zero => number,
                 _ => IRREPLACEABLE,

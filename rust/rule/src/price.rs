@@ -12,7 +12,7 @@
 //!
 //! An *attribute* is a named value of a request. A *lookup* is an attribute that maps another
 //! attribute through a table, such as a model to its price. The table is written in the policy, or
-//! is a *list* that loads from a file or a URL. A rule's `Extensions` are its further options.
+//! is a *list* that loads from a file or a URL.
 // spec: prc-1
 
 mod read;
@@ -28,7 +28,6 @@ pub use weight::Weight;
 use super::cost;
 use crate::attributes::{AttributeRef, Derivation, LookupTable};
 use crate::error::RuleError;
-use crate::extensions::Extensions;
 use crate::policy::print::scalar;
 use crate::request::Values;
 use crate::rule::{Matching, Rule};
@@ -51,13 +50,6 @@ impl Kind {
             Kind::Cost => "cost",
         }
     }
-}
-
-/// The prices that a rule's options set. At least one is present once they are stored.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Prices {
-    estimate: Option<Price>,
-    cost: Option<Price>,
 }
 
 /// How the hits of a request are found.
@@ -115,12 +107,6 @@ impl Amount {
     }
 }
 
-/// Whether a rule has either price.
-#[inline]
-pub fn is_set(extensions: &Extensions) -> bool {
-    extensions.prices.is_some()
-}
-
 /// Whether any rule has one.
 #[inline]
 pub fn any(table: &RuleTable) -> bool {
@@ -129,24 +115,23 @@ pub fn any(table: &RuleTable) -> bool {
 
 impl Price {
     /// The price of this kind among a rule's options.
-    pub fn of(extensions: &Extensions, kind: Kind) -> Option<&Price> {
-        let prices = extensions.prices.as_ref()?;
+    pub fn of(rule: &Rule, kind: Kind) -> Option<&Price> {
         match kind {
-            Kind::Estimate => prices.estimate.as_ref(),
-            Kind::Cost => prices.cost.as_ref(),
+            Kind::Estimate => rule.estimate.as_ref(),
+            Kind::Cost => rule.cost.as_ref(),
         }
     }
 
     /// The price that a rule reads before it admits a request: its estimate if it reserves, and
     /// otherwise its cost, unless the charge waits for the response.
-    pub fn on_arrival<'e>(rule: &Rule, extensions: &'e Extensions) -> Option<(Kind, &'e Price)> {
-        let kind = match (extensions.reserve, &rule.charge) {
+    pub fn on_arrival(rule: &Rule) -> Option<(Kind, &Price)> {
+        let kind = match (rule.reserve, &rule.charge) {
             (true, _) => Kind::Estimate,
             (false, None) => Kind::Cost,
             // `charge` defers the cost until the response, and nothing is reserved meanwhile.
             (false, Some(_)) => return None,
         };
-        Some((kind, Price::of(extensions, kind)?))
+        Some((kind, Price::of(rule, kind)?))
     }
 
     fn terms(&self) -> &[Term] {
@@ -187,20 +172,20 @@ impl fmt::Display for Price {
 }
 
 /// The prices that a rule has.
-pub(crate) fn all(extensions: &Extensions) -> impl Iterator<Item = (Kind, &Price)> {
+pub(crate) fn all(rule: &Rule) -> impl Iterator<Item = (Kind, &Price)> {
     let kinds = [Kind::Estimate, Kind::Cost].into_iter();
-    kinds.filter_map(|kind| Some((kind, Price::of(extensions, kind)?)))
+    kinds.filter_map(|kind| Some((kind, Price::of(rule, kind)?)))
 }
 
 /// Whether a rule takes a weight or a value from the lookup `name`.
-pub(crate) fn has_weights(extensions: &Extensions, name: &str) -> bool {
-    let mut terms = all(extensions).flat_map(|(_, price)| price.terms());
+pub(crate) fn has_weights(rule: &Rule, name: &str) -> bool {
+    let mut terms = all(rule).flat_map(|(_, price)| price.terms());
     terms.any(|term| term.attribute == name || term.lookup() == Some(name))
 }
 
 /// Rejects a price on a `concurrency` rule, and a sum on a rule that cannot read attributes.
-pub(crate) fn check(rule: &Rule, extensions: &Extensions) -> Result<(), RuleError> {
-    for (kind, price) in all(extensions) {
+pub(crate) fn check(rule: &Rule) -> Result<(), RuleError> {
+    for (kind, price) in all(rule) {
         let second = kind.key();
         let (first, why) = if rule.is_concurrency() {
             ("concurrency", "a request takes one slot, whatever it costs")
@@ -252,7 +237,7 @@ pub fn of_request(
     values: &(impl Values + ?Sized),
     invalid: impl FnMut(&str),
 ) -> Option<Amount> {
-    match Price::of(table.extensions(rule), kind)? {
+    match table.price(rule, kind)? {
         Price::Fixed(hits) => Some(Amount::Exactly(*hits)),
         Price::Sum(_) => sum(table, rule, kind, values, |_| true, invalid),
     }
@@ -285,7 +270,7 @@ fn sum(
     counts: impl Fn(&str) -> bool,
     mut invalid: impl FnMut(&str),
 ) -> Option<Amount> {
-    let Price::Sum(terms) = Price::of(table.extensions(rule), kind)? else {
+    let Price::Sum(terms) = table.price(rule, kind)? else {
         return None;
     };
     let bindings = table.step(rule)?.bindings.as_ref()?;

@@ -7,28 +7,22 @@
 //! A *slot* is one unit of a `concurrency` limit, and *quota* is room under a rate. For example, a
 //! rule for a vendor's API has one counter for all customers, and `fair_by: customer` keeps one
 //! busy customer from starving the others.
-//!
-//! A *member* is one instance in the cluster. A rule's `Extensions` are its further options. Its
-//! *tiers* give some keys other limits, and with `limit_from` an attribute of the request is the
-//! limit.
 
 use crate::attributes::value::Values;
 use crate::bindings::UNBOUND;
 use crate::duration::{parse_duration_ns, shorten};
 use crate::error::RuleError;
-use crate::extensions::Extensions;
 use crate::identity::CounterIdentity;
 use crate::key::KeyHasher;
 use crate::limits::IN_FLIGHT_NS;
 use crate::overdraft::Overdraft;
-use crate::pace::Pace;
 use crate::rate::Rate;
 use crate::rule::{DescriptorPattern, Matching, Mode, Rule, ValuePattern};
 use crate::table::{RuleIdx, RuleTable};
 
 /// The largest `size`. It leaves room for other keys among all the waiters of a member.
 pub const SIZE_MAX: u32 = 10_000;
-const TIMEOUT_DEFAULT_NS: u64 = 60_000_000_000;
+pub(crate) const TIMEOUT_DEFAULT_NS: u64 = 60_000_000_000;
 /// The longest `timeout`.
 pub const TIMEOUT_MAX_NS: u64 = 3_600_000_000_000;
 const TIMEOUT_RANGE_NS: std::ops::RangeInclusive<u64> = 1_000_000..=TIMEOUT_MAX_NS;
@@ -40,24 +34,6 @@ pub struct Queue {
     pub size: u32,
     /// The longest wait.
     pub timeout_ns: u64,
-}
-
-impl Queue {
-    /// The queue among a rule's options. A size of 0 is none.
-    #[inline]
-    pub fn of(extensions: &Extensions) -> Option<Queue> {
-        Some(Queue {
-            size: extensions.queue_size.filter(|size| *size > 0)?,
-            timeout_ns: extensions.queue_timeout_ns.unwrap_or(TIMEOUT_DEFAULT_NS),
-        })
-    }
-
-    /// Stores this queue in a rule's options.
-    pub fn add_to(self, fair_by: Option<String>, extensions: &mut Extensions) {
-        extensions.queue_fair_by = fair_by;
-        extensions.queue_size = Some(self.size);
-        extensions.queue_timeout_ns = Some(self.timeout_ns);
-    }
 }
 
 /// A number by which a request sorts its queues of one kind (rates, or slots). The lowest comes
@@ -99,13 +75,12 @@ pub fn rank<'t>(
     let mut is_shared =
         !rule.descriptors.is_empty() && rule.descriptors.iter().enumerate().all(is_constant);
     let mut larger = 0;
-    if let Some(tenants) = fair_by(table.extensions(index)) {
+    if let Some(tenants) = &rule.queue_fair_by {
         // In nginx `fair_by` is a variable, and a descriptor's key defaults to its variable's name
         // without the `$`.
         let key = tenants.trim_start_matches('$').as_bytes();
         for (other_index, other) in (0..=RuleIdx::MAX).zip(table.rules()) {
-            let options = table.extensions(other_index);
-            if other.domain != rule.domain || Queue::of(options).is_none() {
+            if other.domain != rule.domain || other.queue.is_none() {
                 continue;
             }
             // If the other queue is keyed by this rule's tenant, the other is the client's own
@@ -117,7 +92,7 @@ pub fn rank<'t>(
             // Rates with the same key and the same tenants form one group, as described above.
             let are_rates = !rule.is_concurrency() && !other.is_concurrency();
             if are_rates
-                && fair_by(options) == Some(tenants)
+                && other.queue_fair_by.as_ref() == Some(tenants)
                 && other.descriptors == rule.descriptors
             {
                 least = least.min(least_daily(other));
@@ -179,7 +154,7 @@ impl Tenant {
         rule: RuleIdx,
         values: &impl Values,
     ) -> Tenant {
-        let Some(name) = fair_by(table.extensions(rule)) else {
+        let Some(name) = table.fair_by(rule) else {
             return Tenant::NONE;
         };
         let bindings = table.step(rule).and_then(|step| step.bindings.as_ref());
@@ -200,22 +175,16 @@ impl Tenant {
     }
 }
 
-/// The attribute whose values a queue serves in turn. An nginx directive has a template here.
-pub fn fair_by(extensions: &Extensions) -> Option<&String> {
-    Queue::of(extensions)?;
-    extensions.queue_fair_by.as_ref()
-}
-
 /// Whether a rule's requests wait for quota. Each request then asks the key's owner, which is the
 /// one member that grants that key's quota. spec: que-10
-pub fn is_for_rate(rule: &Rule, extensions: &Extensions) -> bool {
-    Queue::of(extensions).is_some() && !rule.is_concurrency()
+pub fn is_for_rate(rule: &Rule) -> bool {
+    rule.queue.is_some() && !rule.is_concurrency()
 }
 
 /// The number by which members name a rule's counters to each other, if the rule's requests can
 /// wait in a queue. Only an enforced rule makes requests wait.
 pub fn name(table: &RuleTable, rule: RuleIdx) -> Option<u64> {
-    if table.rule(rule)?.mode != Mode::Enforce || Queue::of(table.extensions(rule)).is_none() {
+    if table.rule(rule)?.mode != Mode::Enforce || table.queue(rule).is_none() {
         return None;
     }
     table.counter_name(rule)
@@ -267,12 +236,8 @@ fn bad_fair_by(setting: &'static str, text: &str, why: &str) -> RuleError {
 
 /// Checks that a rule of a policy file can read its `fair_by`, and that one counter can have
 /// waiters with several values of it. `setting` is the key under which it is written.
-pub(crate) fn check_fair_by(
-    rule: &Rule,
-    extensions: &Extensions,
-    setting: &'static str,
-) -> Result<(), RuleError> {
-    let Some(name) = fair_by(extensions) else {
+pub(crate) fn check_fair_by(rule: &Rule, setting: &'static str) -> Result<(), RuleError> {
+    let Some(name) = &rule.queue_fair_by else {
         return Ok(());
     };
     let mut parts = rule.descriptors.iter();
@@ -291,35 +256,19 @@ pub(crate) fn check_fair_by(
     Err(bad_fair_by(setting, name, why))
 }
 
-/// Checks that `queue_timeout` and `queue_fair_by` are not given without `queue`.
-///
-/// # Errors
-/// One of them is given, and `queue` is missing.
-pub fn check_size(extensions: &Extensions) -> Result<(), RuleError> {
-    let has_others = extensions.queue_timeout_ns.is_some() || extensions.queue_fair_by.is_some();
-    if has_others && extensions.queue_size.is_none() {
-        return Err(RuleError::Missing {
-            setting: "queue",
-            hint: "the number of requests that may wait, such as 20",
-        });
-    }
-    Ok(())
-}
-
 /// Rejects the options that cannot be combined with a queue for a rate.
-pub(crate) fn check(rule: &Rule, extensions: &Extensions) -> Result<(), RuleError> {
-    check_size(extensions)?;
-    if !is_for_rate(rule, extensions) {
+pub(crate) fn check(rule: &Rule) -> Result<(), RuleError> {
+    if !is_for_rate(rule) {
         return Ok(());
     }
-    let (first, why) = if extensions.delay.is_some() {
+    let (first, why) = if rule.delay.is_some() {
         ("delay", "both make a request wait for this rule; keep one")
-    } else if extensions.overdraft != Overdraft::Off {
+    } else if rule.overdraft != Overdraft::Off {
         (
             "overdraft",
             "a cost that is recorded in any case cannot wait",
         )
-    } else if rule.pace != Pace::Fast {
+    } else if rule.pace.is_strict() {
         ("pace", "a rate with a queue is exact; remove pace")
     } else {
         return Ok(());

@@ -297,7 +297,7 @@ impl fmt::Display for Rate {
 /// 10,000. The range is 0 to 100%, in steps of 1 ppm.
 ///
 /// A rule without the option takes the member's `target_err_bps`, or else 1%. A written value
-/// always takes precedence, even if it is 1%, which `Extensions::error_budget_explicit` records.
+/// always takes precedence, even if it is 1%.
 // defines: rule-7
 pub(crate) fn parse_ppm(text: &str) -> Result<u32, RuleError> {
     let setting = "error_budget";

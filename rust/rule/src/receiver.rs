@@ -7,7 +7,6 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use crate::attributes::Attributes;
 use crate::policy::lookup::{read_path, url_problem};
 use crate::policy::print::scalar;
 use crate::policy::{MapReader, Problems};
@@ -37,17 +36,6 @@ impl Receiver {
                 ca_file: None,
             }),
         }
-    }
-
-    /// The receiver of the policy that has these attributes. It is stored with them because the
-    /// released `Policy` cannot gain a field.
-    pub fn of(attributes: &Attributes) -> Option<&Receiver> {
-        attributes.receiver.as_deref()
-    }
-
-    /// Makes this the receiver of the policy that has these attributes.
-    pub fn add_to(self, attributes: &mut Attributes) {
-        attributes.receiver = Some(self.into());
     }
 
     /// The scheme, host and port. The rest of a webhook's URL is often its secret.
@@ -104,11 +92,11 @@ mod tests {
     fn a_receiver_is_read_and_printed_but_shown_only_by_its_origin() {
         let text = "limits: []\nevents: {url: 'https://a.test:8/hook/s?t=s', token_file: t}";
         let read = parse_limits("/etc/p.yaml", text).unwrap();
-        let receiver = Receiver::of(&read.attributes).unwrap();
+        let receiver = read.receiver.as_ref().unwrap();
         assert_eq!(receiver.token_file.as_deref(), Some(Path::new("/etc/t")));
         assert_eq!(format!("{receiver:?}"), "Receiver(https://a.test:8)");
         let again = parse_limits("p.yaml", &policy_to_yaml(&read)).unwrap();
-        assert_eq!(Receiver::of(&again.attributes), Some(receiver));
+        assert_eq!(again.receiver.as_ref(), Some(receiver));
     }
 
     #[test]

@@ -272,7 +272,8 @@ fn attributes(trusted: Networks, block: &Block) -> Result<Attributes, RuleError>
             peer: "peer".to_owned(),
             forwarded: "forwarded".to_owned(),
             trusted_proxies: trusted,
-            // Each IPv6 address is a client of its own.
+            // Each address is a client of its own.
+            ipv4_prefix: 32,
             ipv6_prefix: 128,
         },
         place: Some(block.place.clone()),

@@ -19,11 +19,18 @@ pub use crate::algorithm::{Algorithm, Sliding};
 use crate::condition::{Alternative, Clause, Shown};
 use crate::control::{Switch, flag_name, limiter_name};
 use crate::denial::Denial;
+use crate::duration::DurationText;
 use crate::error::Place;
 use crate::limits::DEFAULT_ERROR_BUDGET_PPM;
 use crate::log_line::LogLine;
+use crate::notify::Thresholds;
+use crate::overdraft::Overdraft;
 use crate::pace::Pace;
+use crate::policy::print::scalar;
+use crate::price::{self, Price};
+use crate::queue::{self, Queue};
 use crate::rate::Rate;
+use crate::reference::entry::Entry;
 use crate::tier::{ChargeAfter, Tier, Tiers};
 
 /// What a rule does with its verdict.
@@ -273,13 +280,14 @@ pub struct Rule {
     /// neither identity nor digest.
     // defines: rule-32
     pub metric_values: Vec<String>,
-    /// How members share the limit: each admits up to all of it, or only a share.
+    /// How the members share the limit.
     pub pace: Pace,
     /// A cap on the number of counters the rule may hold.
     pub cardinality: Option<u32>,
     /// The part of the limit, in parts per million, that members may hold back as unreplicated
     /// hits. A smaller budget is more accurate, and needs more traffic between members.
-    pub error_budget_ppm: u32,
+    /// `None` takes the member's default.
+    pub error_budget: Option<u32>,
     /// The flag that turns the rule on or off. Not part of the identity, because it does
     /// not change what is counted.
     pub switch: Option<Switch>,
@@ -294,6 +302,33 @@ pub struct Rule {
     pub last: bool,
     /// Set if hits are charged once the response is known.
     pub charge: Option<ChargeAfter>,
+    /// Whether a request's hits are an estimate, which is held until its real cost is known.
+    pub reserve: bool,
+    /// The hits that a request reserves when it arrives.
+    pub estimate: Option<Price>,
+    /// The hits that a request is finally charged.
+    pub cost: Option<Price>,
+    /// How long gabiond keeps a slot or a reservation that is not released.
+    pub expiry_ns: Option<u64>,
+    /// Whether a cost that crosses the limit is recorded.
+    pub overdraft: Overdraft,
+    /// How many excess requests of a token bucket are served before the rest are delayed.
+    pub delay: Option<u32>,
+    /// How requests wait for a slot or for quota instead of being denied.
+    pub queue: Option<Queue>,
+    /// The attribute whose values the queue serves in turn. An nginx directive has a template
+    /// here. Set only together with `queue`.
+    pub queue_fair_by: Option<String>,
+    /// How long a key that exceeds the limit is banned.
+    pub ban_seconds: Option<u32>,
+    /// How many denials start a ban. With `None`, the first denial does.
+    pub ban_after: Option<u32>,
+    /// The percentages of the limit at which an event is reported.
+    pub notify: Option<Thresholds>,
+    /// Set if the rule is matched as in envoyproxy/ratelimit, as a node of its descriptor tree.
+    pub reference: Option<Entry>,
+    /// A JSON object for the dynamic metadata of requests that are within the limit.
+    pub metadata: Option<String>,
     /// The response to a denied client. Part of neither identity nor digest.
     pub denial: Option<Denial>,
     /// How denials are logged. Part of neither identity nor digest.
@@ -306,6 +341,34 @@ impl Rule {
     /// The configuration keyword for the rule's mode, which may be `quota`.
     pub fn mode_word(&self) -> &'static str {
         if self.quota { QUOTA } else { self.mode.word() }
+    }
+
+    /// The error budget in parts per million, which is 1% unless the rule or the member sets one.
+    pub fn error_budget_ppm(&self) -> u32 {
+        self.error_budget.unwrap_or(DEFAULT_ERROR_BUDGET_PPM)
+    }
+
+    /// Gives the rule the member's default error budget, unless it sets its own.
+    // spec: rule-7
+    pub fn inherit_error_budget(&mut self, ppm: u32) {
+        self.error_budget.get_or_insert(ppm);
+    }
+
+    /// Whether a request asks its key's *owner* for quota before it is admitted, in adapters that
+    /// can wait.
+    ///
+    /// The owner is the one member that grants a key's quota, which makes the limit exact across
+    /// the cluster. It is asked under an enforced rule with `pace: exact` or a queue for a rate.
+    // spec: exa-1
+    pub fn asks_owner(&self) -> bool {
+        let is_exact = self.pace == Pace::Exact || queue::is_for_rate(self);
+        is_exact && self.mode == Mode::Enforce
+    }
+
+    /// Whether the rule has `estimate` or `cost`.
+    #[inline]
+    pub fn has_price(&self) -> bool {
+        self.estimate.is_some() || self.cost.is_some()
     }
 
     /// The hashed names by which control commands address the rule: that of its limiter, for
@@ -429,6 +492,64 @@ impl Rule {
         }
         Ok(())
     }
+
+    /// Writes the options that say how a request waits, is charged and is reported.
+    ///
+    /// `overdraft: reference` and a bare `reference: tree` are left out. They only say that the
+    /// rule was converted from an envoyproxy/ratelimit file.
+    fn fmt_handling(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.pace == Pace::Exact {
+            f.write_str(" pace=exact")?;
+        }
+        if let Some(Queue { size, timeout_ns }) = self.queue {
+            write!(
+                f,
+                " queue={size} queue_timeout={}",
+                DurationText(timeout_ns)
+            )?;
+        }
+        if let Some(name) = &self.queue_fair_by {
+            write!(f, " queue_fair_by={}", scalar(name))?;
+        }
+        if self.reserve {
+            f.write_str(" reserve")?;
+        }
+        if let Some(expiry_ns) = self.expiry_ns {
+            write!(f, " expiry={}", DurationText(expiry_ns))?;
+        }
+        if let Some(delay) = self.delay {
+            write!(f, " delay={delay}")?;
+        }
+        if let Some(ban_ns) = self.ban_ns() {
+            write!(f, " ban={}", DurationText(ban_ns))?;
+        }
+        if let Some(denials) = self.ban_after {
+            write!(f, " ban_after={denials}")?;
+        }
+        if let Some(thresholds) = self.notify {
+            write!(f, " notify=\"{thresholds}\"")?;
+        }
+        if self.overdraft == Overdraft::On {
+            f.write_str(" overdraft")?;
+        }
+        if let Some(entry) = self.reference
+            && entry != Entry::default()
+        {
+            write!(f, " reference={}", scalar(&entry.to_string()))?;
+        }
+        if let Some(metadata) = &self.metadata {
+            write!(f, " metadata={}", scalar(metadata))?;
+        }
+        for (kind, price) in price::all(self) {
+            write!(f, " {}={price}", kind.key())?;
+        }
+        Ok(())
+    }
+
+    /// The length of a ban.
+    pub(crate) fn ban_ns(&self) -> Option<u64> {
+        Some(u64::from(self.ban_seconds?) * 1_000_000_000)
+    }
 }
 
 impl fmt::Display for Rule {
@@ -463,11 +584,8 @@ impl fmt::Display for Rule {
             write!(f, " cardinality={cardinality}")?;
         }
         write!(f, " mode={}", self.mode_word())?;
-        if self.pace != Pace::Fast {
-            write!(f, " pace={}", self.pace.word())?;
-        }
         if let Some(members) = self.pace.members() {
-            write!(f, " members={members}")?;
+            write!(f, " pace=strict members={members}")?;
         }
         if self.matching != Matching::All {
             write!(f, " match={}", self.matching.word())?;
@@ -475,12 +593,13 @@ impl fmt::Display for Rule {
         if !self.replaces.is_empty() {
             write!(f, " replaces={}", self.replaces.join(","))?;
         }
-        if self.error_budget_ppm != DEFAULT_ERROR_BUDGET_PPM {
-            write!(f, " error_budget={}ppm", self.error_budget_ppm)?;
+        if self.error_budget_ppm() != DEFAULT_ERROR_BUDGET_PPM {
+            write!(f, " error_budget={}ppm", self.error_budget_ppm())?;
         }
         if !self.metric_values.is_empty() {
             write!(f, " metric_values={}", self.metric_values.join(","))?;
         }
-        self.fmt_optional(f)
+        self.fmt_optional(f)?;
+        self.fmt_handling(f)
     }
 }

@@ -15,14 +15,21 @@ use crate::control::Switch;
 use crate::denial::Denial;
 use crate::duration::{DurationText, shorten};
 use crate::error::{Notice, NoticeKind, Place, RuleError};
-use crate::limits::{DEFAULT_ERROR_BUDGET_PPM, MAX_NAME_BYTES, MAX_REPLACED};
+use crate::limits::{MAX_NAME_BYTES, MAX_REPLACED};
 use crate::log_line::LogLine;
+use crate::notify::Thresholds;
+use crate::overdraft::Overdraft;
 use crate::pace::{Pace, check_pace, pace_of};
+use crate::price::Price;
+use crate::queue::{self, Queue};
 use crate::rate::parse_ppm;
+use crate::reference::drop_native_notices;
+use crate::reference::entry::Entry;
 use crate::rule::{Fallback, Matching, Mode, QUOTA, Rule, Sliding, ValuePattern};
 use crate::scalar::Decimal;
 use crate::tier::ChargeAfter;
 
+mod combinations;
 mod descriptors;
 mod limit;
 mod vocabulary;
@@ -82,7 +89,7 @@ pub struct RuleSpec {
     pub mode: Option<String>,
     /// Keys of the descriptor whose values have metric series of their own.
     pub metric_values: Vec<String>,
-    /// `fast` (default), `paced` or `strict`.
+    /// `fast` (default), `exact` or `strict`.
     pub pace: Option<String>,
     /// The number of members that share the limit. Required by `pace=strict`, and invalid
     /// otherwise.
@@ -101,6 +108,34 @@ pub struct RuleSpec {
     pub last: bool,
     /// Charged when the response is known, with `match: request`.
     pub charge: Option<ChargeAfter>,
+    /// See [`Rule::reserve`].
+    pub reserve: bool,
+    /// See [`Rule::estimate`].
+    pub estimate: Option<Price>,
+    /// See [`Rule::cost`].
+    pub cost: Option<Price>,
+    /// See [`Rule::expiry_ns`].
+    pub expiry_ns: Option<u64>,
+    /// See [`Rule::overdraft`].
+    pub overdraft: Overdraft,
+    /// See [`Rule::delay`].
+    pub delay: Option<u32>,
+    /// See [`Rule::queue`].
+    pub queue_size: Option<u32>,
+    /// See [`Rule::queue`].
+    pub queue_timeout_ns: Option<u64>,
+    /// See [`Rule::queue_fair_by`].
+    pub queue_fair_by: Option<String>,
+    /// See [`Rule::ban_seconds`].
+    pub ban_seconds: Option<u32>,
+    /// See [`Rule::ban_after`].
+    pub ban_after: Option<u32>,
+    /// See [`Rule::notify`].
+    pub notify: Option<Thresholds>,
+    /// See [`Rule::reference`].
+    pub reference: Option<Entry>,
+    /// See [`Rule::metadata`].
+    pub metadata: Option<String>,
     /// The response to a denied client.
     pub denial: Option<Denial>,
     /// How denials are logged.
@@ -155,6 +190,7 @@ impl RuleSpec {
         ));
         check.pace_of_units(pace);
         let tiers = check.tiers(limit);
+        let queue = check.keep(self.queue()).flatten();
         let (Some(name), Some(domain), Some(limiter), Some((rate, algorithm))) =
             (name, domain, limiter, limit)
         else {
@@ -177,21 +213,62 @@ impl RuleSpec {
             metric_values: self.metric_values.clone(),
             pace,
             cardinality,
-            error_budget_ppm: budget.unwrap_or(DEFAULT_ERROR_BUDGET_PPM),
+            error_budget: budget,
             switch: self.switch.clone(),
             only_if: self.only_if.clone(),
             except_if: self.except_if.clone(),
             tiers,
             last: self.last,
             charge: self.charge.clone(),
+            reserve: self.reserve,
+            estimate: self.estimate.clone(),
+            cost: self.cost.clone(),
+            expiry_ns: self.expiry_ns,
+            overdraft: self.overdraft,
+            delay: self.delay,
+            queue,
+            queue_fair_by: queue.and(self.queue_fair_by.clone()),
+            ban_seconds: self.ban_seconds,
+            ban_after: self.ban_after,
+            notify: self.notify,
+            reference: self.reference,
+            metadata: self.metadata.clone(),
             denial: self.denial.clone(),
             log: self.log.clone(),
             place: self.place.clone(),
         };
-        // Warns about patterns that are valid, but probably do not match what was meant.
-        check.notices.extend(crate::lookalikes::of_rule(&rule));
-        Ok((rule, check.notices))
+        finish(rule, check.notices)
     }
+
+    /// The queue that `queue` and `queue_timeout` describe. A size of 0 is no queue.
+    ///
+    /// # Errors
+    /// `queue_timeout` or `queue_fair_by` is given without `queue`.
+    pub fn queue(&self) -> Result<Option<Queue>, RuleError> {
+        let has_others = self.queue_timeout_ns.is_some() || self.queue_fair_by.is_some();
+        match self.queue_size {
+            None if has_others => Err(RuleError::Missing {
+                setting: "queue",
+                hint: "the number of requests that may wait, such as 20",
+            }),
+            None | Some(0) => Ok(None),
+            Some(size) => Ok(Some(Queue {
+                size,
+                timeout_ns: self.queue_timeout_ns.unwrap_or(queue::TIMEOUT_DEFAULT_NS),
+            })),
+        }
+    }
+}
+
+/// Checks how the options of a rule combine, and completes its notices.
+fn finish(rule: Rule, mut notices: Vec<Notice>) -> Result<(Rule, Vec<Notice>), Vec<RuleError>> {
+    combinations::check(&rule).map_err(|error| vec![error])?;
+    // Warns about patterns that are valid, but probably do not match what was meant.
+    notices.extend(crate::lookalikes::of_rule(&rule));
+    if rule.reference.is_some() {
+        drop_native_notices(&mut notices);
+    }
+    Ok((rule, notices))
 }
 
 const MODES: [Mode; 5] = [
@@ -355,11 +432,8 @@ impl Validator<'_> {
 
     fn pace(&mut self) -> Option<Pace> {
         let spec = self.spec;
-        // `exact` is moved to the rule's `Extensions` before this runs. It is listed here only as a
-        // suggestion for a typo.
-        let words = ["fast", crate::pace::EXACT, "paced", "strict"];
         if let Some(text) = spec.pace.as_deref().filter(|t| !Pace::WORDS.contains(t)) {
-            self.unknown_word("pace", text, &words, "fast, exact, paced, strict");
+            self.unknown_word("pace", text, &Pace::WORDS, "fast, exact, strict");
             return None;
         }
         let members = match &spec.members {
@@ -370,10 +444,10 @@ impl Validator<'_> {
         self.keep(pace)
     }
 
-    /// Rejects `paced` and `strict` for a limit beyond 32 bits, which is counted in units of
+    /// Rejects `strict` for a limit beyond 32 bits, which is counted in units of
     /// several hits and cannot be divided into shares.
     fn pace_of_units(&mut self, pace: Pace) {
-        if self.unit > 1 && pace != Pace::Fast {
+        if self.unit > 1 && pace.is_strict() {
             self.errors.push(RuleError::Conflict {
                 first: "rate",
                 second: "pace",
@@ -493,13 +567,27 @@ impl Rule {
             metric_values: self.metric_values.clone(),
             pace: Some(self.pace.word().to_owned()),
             members: self.pace.members().map(|members| members.to_string()),
-            error_budget: Some(format!("{}ppm", self.error_budget_ppm)),
+            error_budget: self.error_budget.map(|ppm| format!("{ppm}ppm")),
             switch: self.switch.clone(),
             only_if: self.only_if.clone(),
             except_if: self.except_if.clone(),
             tiers: self.tiers_spec(),
             last: self.last,
             charge: self.charge.clone(),
+            reserve: self.reserve,
+            estimate: self.estimate.clone(),
+            cost: self.cost.clone(),
+            expiry_ns: self.expiry_ns,
+            overdraft: self.overdraft,
+            delay: self.delay,
+            queue_size: self.queue.map(|queue| queue.size),
+            queue_timeout_ns: self.queue.map(|queue| queue.timeout_ns),
+            queue_fair_by: self.queue_fair_by.clone(),
+            ban_seconds: self.ban_seconds,
+            ban_after: self.ban_after,
+            notify: self.notify,
+            reference: self.reference,
+            metadata: self.metadata.clone(),
             denial: self.denial.clone(),
             log: self.log.clone(),
             place: self.place.clone(),

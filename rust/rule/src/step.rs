@@ -20,16 +20,14 @@ use crate::billed::Billed;
 use crate::bindings::{Bindings, Bound, Operand, UNBOUND};
 use crate::condition::Condition;
 use crate::control::{Flag, Switch};
+use crate::dependencies;
 use crate::error::RuleError;
-use crate::extensions::Extensions;
 use crate::lists::{List, followed, list_of};
 use crate::meter::Meter;
 use crate::overdraft::Overdraft;
 use crate::own_limits::is_scaled;
-use crate::queue::Queue;
 use crate::rule::{Matching, Mode, Rule, ValuePattern};
 use crate::tier::BoundTiers;
-use crate::{dependencies, notify, price};
 
 /// An index into [`crate::RuleTable::flags`].
 pub type FlagIdx = u16;
@@ -79,14 +77,14 @@ pub(crate) struct Step {
 
 impl Step {
     /// The step of a rule that depends only on its descriptor.
-    fn new(rule: &Rule, extensions: &Extensions, attributes: &Attributes) -> Step {
+    fn new(rule: &Rule, attributes: &Attributes) -> Step {
         let shared = shared_positions(rule);
         Step {
-            is_rare: is_rare(rule, extensions),
+            is_rare: is_rare(rule),
             has_flag: rule.switch.is_some(),
             has_charge: rule.charge.is_some(),
             // A rule from an envoyproxy/ratelimit file (`reference`) can rewrite its entries.
-            hashes_values: shared == 0 && extensions.reference.is_none(),
+            hashes_values: shared == 0 && rule.reference.is_none(),
             defers_limit: defers_limit(rule),
             status: UNBOUND,
             sole_key: None,
@@ -145,7 +143,6 @@ impl Steps {
     /// The rules refer to too many attributes.
     pub(crate) fn of(
         rules: &[Rule],
-        extensions: &[Extensions],
         attributes: BoundAttributes,
         sources: SourceNames,
     ) -> Result<Self, Vec<RuleError>> {
@@ -157,11 +154,11 @@ impl Steps {
             any_displaces: rules
                 .iter()
                 .any(|rule| rule.last || !rule.replaces.is_empty()),
-            any_prices: extensions.iter().any(price::is_set),
+            any_prices: rules.iter().any(Rule::has_price),
         };
         let mut known = BTreeMap::new();
-        for (rule, extensions) in rules.iter().zip(extensions) {
-            let mut step = Step::new(rule, extensions, steps.attributes.attributes());
+        for rule in rules {
+            let mut step = Step::new(rule, steps.attributes.attributes());
             step.flag = steps.flag_index(rule.switch.as_ref(), &mut known);
             step.charge_flag = steps.flag_index(rule.charge_switch(), &mut known);
             let is_request = rule.matching == Matching::Request && rule.mode != Mode::Disabled;
@@ -169,7 +166,7 @@ impl Steps {
             // reads no other attribute, and so needs no bindings.
             if is_request || !rule.is_plain() {
                 let scope = steps.attributes.attributes().scope(&rule.domain);
-                let bound = Bound::of(rule, extensions, scope, &mut steps.sources);
+                let bound = Bound::of(rule, scope, &mut steps.sources);
                 step.bind(rule, bound.map_err(|error| vec![error])?);
             }
             steps.all.push(step);
@@ -198,21 +195,23 @@ impl Steps {
 }
 
 /// See [`Step::is_rare`].
-fn is_rare(rule: &Rule, extensions: &Extensions) -> bool {
+fn is_rare(rule: &Rule) -> bool {
     rule.mode != Mode::Enforce
         || rule.charge.is_some()
         || defers_limit(rule)
-        || extensions.overdraft != Overdraft::Off
-        || extensions.delay.is_some()
-        || extensions.ban_seconds.is_some()
+        || rule.overdraft != Overdraft::Off
+        || rule.delay.is_some()
+        || rule.ban_seconds.is_some()
         // The one member that owns the key has to grant the quota.
-        || extensions.asks_owner(rule)
-        || Queue::of(extensions).is_some()
-        || notify::is_set(extensions)
-        || price::is_set(extensions)
+        || rule.asks_owner()
+        || rule.queue.is_some()
+        || rule.notify.is_some()
+        || rule.has_price()
+// Only the slow path counts verdicts by value.
+|| !rule.metric_values.is_empty()
         // The rule holds slots or reservations, or counts in units of several hits. The name of its
         // counters does not matter here, so it is 0.
-        || !Meter::of(rule, extensions, 0).is_plain()
+        || !Meter::of(rule, 0).is_plain()
 }
 
 /// See `Step::defers_limit`. A *scaled* rule is a token bucket with tiers.

@@ -28,7 +28,6 @@ use crate::canonical::Sorted;
 use crate::conflicts::check_conflicts;
 use crate::control::Flag;
 use crate::error::RuleError;
-use crate::extensions::Extensions;
 use crate::identity::{
     CounterIdentity, LimitDigest, digests_of, fingerprint_of, stable_identities,
 };
@@ -41,10 +40,12 @@ use crate::meter::{Holds, Meter};
 use crate::own_limits::check_lookups;
 use crate::precedence::{Replacing, covers};
 use crate::program::Programs;
-use crate::queue::Queue;
+use crate::receiver::Receiver;
 use crate::reference::{self, Forest};
 use crate::rule::{Matching, Mode, Rule, ValuePattern};
 use crate::step::{Step, Steps};
+
+mod options;
 
 pub use crate::matches::RuleIdx;
 
@@ -52,8 +53,6 @@ pub use crate::matches::RuleIdx;
 #[derive(Debug)]
 pub struct RuleTable {
     rules: Vec<Rule>,
-    /// Each rule's options that are stored outside `Rule`.
-    extensions: Vec<Extensions>,
     identities: Vec<CounterIdentity>,
     /// The identities hashed into keys. Equal to `identities`, except that the identity of a token
     /// bucket does not depend on its rate or burst, so that its counters survive a change of
@@ -82,10 +81,11 @@ pub struct RuleTable {
     any_holds: bool,
     any_queues: bool,
     any_delays: bool,
+    receiver: Option<Receiver>,
 }
 
 impl RuleTable {
-    /// Like [`RuleTable::with_attributes`], with no derived attributes and no [`Extensions`].
+    /// Like [`RuleTable::with_attributes`], with no derived attributes .
     ///
     /// # Errors
     /// See [`RuleTable::with_attributes`].
@@ -110,7 +110,7 @@ impl RuleTable {
         let groups = Index::new(&rules, |rule| rule.matching == Matching::All);
         // A rule with the `reference` option is found through `forest` instead.
         let paths = Index::new(&rules, |rule| {
-            rule.matching == Matching::Path && attributes.extensions(rule).reference.is_none()
+            rule.matching == Matching::Path && rule.reference.is_none()
         });
         let errors: Vec<RuleError> = groups.errors().chain(paths.errors()).collect();
         if !errors.is_empty() {
@@ -119,21 +119,16 @@ impl RuleTable {
         let mut sources = SourceNames::default();
         let bound = BoundAttributes::bind(attributes, &mut sources).map_err(|error| vec![error])?;
         let identities: Vec<CounterIdentity> = rules.iter().map(Rule::identity).collect();
-        let extensions: Vec<_> = rules
-            .iter()
-            .map(|rule| attributes.extensions(rule).clone())
-            .collect();
-        let steps = Steps::of(&rules, &extensions, bound, sources)?;
+        let steps = Steps::of(&rules, bound, sources)?;
         let digests = digests_of(&rules, attributes);
         let mut names: Vec<RuleIdx> = (0..=RuleIdx::MAX).take(rules.len()).collect();
         names.sort_by_key(|index| full_name(&rules, *index));
         let table = RuleTable {
             meters: Vec::new(),
             any_holds: false,
-            any_queues: extensions
-                .iter()
-                .any(|options| Queue::of(options).is_some()),
-            any_delays: extensions.iter().any(|options| options.delay.is_some()),
+            any_queues: rules.iter().any(|rule| rule.queue.is_some()),
+            any_delays: rules.iter().any(|rule| rule.delay.is_some()),
+            receiver: None,
             names,
             key_identities: stable_identities(&rules),
             identities,
@@ -142,13 +137,9 @@ impl RuleTable {
             paths,
             programs: Programs::new(&rules, &steps),
             steps,
-            any_exact: rules
-                .iter()
-                .zip(&extensions)
-                .any(|(rule, options)| options.asks_owner(rule)),
-            replacing: Replacing::of(&rules, &extensions),
-            forest: Forest::new(&rules, &extensions),
-            extensions,
+            any_exact: rules.iter().any(Rule::asks_owner),
+            replacing: Replacing::of(&rules),
+            forest: Forest::new(&rules),
             any_unlimited: rules.iter().any(|rule| rule.mode == Mode::Unlimited),
             rules,
         };
@@ -160,9 +151,8 @@ impl RuleTable {
         self.meters = self
             .rules
             .iter()
-            .zip(&self.extensions)
             .zip(&self.key_identities)
-            .map(|((rule, extensions), identity)| Meter::of(rule, extensions, identity.short()))
+            .map(|(rule, identity)| Meter::of(rule, identity.short()))
             .collect();
         self.any_holds = self.meters.iter().any(|m| m.holds != Holds::Nothing);
         if self.meters.iter().all(Meter::is_plain) {
@@ -235,9 +225,9 @@ impl RuleTable {
     }
 
     /// The wire name of a rule's counters, if its requests ask the one member that owns a key for
-    /// quota. See [`Extensions::asks_owner`].
+    /// quota. See [`Rule::asks_owner`].
     pub fn exact_name(&self, rule: RuleIdx) -> Option<u64> {
-        if !self.extensions(rule).asks_owner(self.rule(rule)?) {
+        if !self.rule(rule)?.asks_owner() {
             return None;
         }
         self.counter_name(rule)
@@ -245,9 +235,7 @@ impl RuleTable {
 
     /// Whether any rule has `ban`. Takes time linear in the rules.
     pub fn any_bans(&self) -> bool {
-        self.extensions
-            .iter()
-            .any(|options| options.ban_seconds.is_some())
+        self.rules.iter().any(|rule| rule.ban_seconds.is_some())
     }
 
     /// The name of a rule's counters on the wire.
@@ -310,7 +298,7 @@ impl RuleTable {
         // A bit for each entry whose values all share one counter, and so are not hashed.
         let shared = self.step(rule).map_or(0, |step| step.shared);
         // The reference search can match entries whose keys differ from the rule's.
-        if self.forest.is_some() && self.extensions(rule).reference.is_some() {
+        if self.forest.is_some() && self.reference(rule).is_some() {
             let key =
                 reference::counter_key(self.rule(rule)?, identity, entries, |identity, entries| {
                     hasher.key_sharing(identity, entries, era, shared)
@@ -336,9 +324,7 @@ impl RuleTable {
     /// other.
     // spec: pol-4
     pub(crate) fn may_displace(&self, rule: RuleIdx, other: RuleIdx) -> bool {
-        !self.is_dry_run(rule)
-            || self.is_dry_run(other)
-            || self.extensions(rule).reference.is_some()
+        !self.is_dry_run(rule) || self.is_dry_run(other) || self.reference(rule).is_some()
     }
 
     fn is_dry_run(&self, index: RuleIdx) -> bool {
@@ -427,12 +413,14 @@ impl RuleTable {
         self.rules.get(usize::from(index))
     }
 
-    /// A rule's options that are stored outside [`Rule`].
-    #[inline]
-    pub fn extensions(&self, index: RuleIdx) -> &Extensions {
-        self.extensions
-            .get(usize::from(index))
-            .unwrap_or(Extensions::NONE)
+    /// The server that events are posted to.
+    pub fn receiver(&self) -> Option<&Receiver> {
+        self.receiver.as_ref()
+    }
+
+    /// Sets the server that events are posted to, which is the policy's `receiver`.
+    pub fn with_receiver(self, receiver: Option<Receiver>) -> RuleTable {
+        RuleTable { receiver, ..self }
     }
 
     /// The counter identities, in the order of the rules.

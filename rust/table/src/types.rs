@@ -50,22 +50,16 @@ impl SubSpec {
             // Each key gets a further row, a marker, which records the tier of its debt.
             plan = plan.map_bucket(GcraPlan::with_markers);
         }
+        // Under `overdraft` or `reserve`, a cost is recorded after it is spent, so a token bucket
+        // must be able to owe more than its capacity.
+        if rule.overdraft != gabion_rule::Overdraft::Off || rule.reserve {
+            plan = plan.map_bucket(GcraPlan::with_overdraft);
+        }
         SubSpec {
             identity: rule.identity(),
             plan: plan.paced(Pacing::of(rule.pace)),
             cardinality: rule.cardinality,
         }
-    }
-
-    /// The same counters with the rule's further options.
-    ///
-    /// Under `overdraft` or `reserve`, a cost is recorded after it is spent, so a token bucket must
-    /// be able to owe more than its capacity.
-    pub fn extended(mut self, extensions: &gabion_rule::Extensions) -> SubSpec {
-        if extensions.overdraft != gabion_rule::Overdraft::Off || extensions.reserve {
-            self.plan = self.plan.map_bucket(GcraPlan::with_overdraft);
-        }
-        self
     }
 
     /// The same counters, with a token bucket's [lineage](GcraPlan::lineage), which is

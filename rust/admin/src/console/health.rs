@@ -32,7 +32,6 @@ use gabion_observe::history::left_out;
 use gabion_observe::unmatched::never_matched;
 use gabion_pipeline::activity::UNMATCHED_MIN;
 use gabion_rule::manual::Topic;
-use gabion_rule::receiver::Receiver;
 use gabion_rule::{Mode, queue};
 use gabion_support::prose::{NAMES_SHOWN, listed};
 use gabion_table::Mem;
@@ -133,7 +132,7 @@ impl Findings {
 
     /// Warns if the policy names a receiver for events, and their delivery is failing.
     fn of_events(&mut self, instance: &impl Instance) {
-        let receiver = Receiver::of(instance.rules().attributes().attributes());
+        let receiver = instance.rules().receiver();
         let failure = instance.events().and_then(Events::failure);
         let (Some(receiver), Some(failure)) = (receiver, failure) else {
             return;

@@ -107,7 +107,7 @@ impl Settings {
         Settings {
             limit: rule.full_limit(),
             largest_limit: has_larger.then(|| rule.full_limit().max(largest.unwrap_or(0))),
-            error_budget: f64::from(rule.error_budget_ppm) / 1e6,
+            error_budget: f64::from(rule.error_budget_ppm()) / 1e6,
             refill_per_second: is_bucket.then(|| hits as f64 / seconds(per_ns.max(1))),
         }
     }

@@ -345,17 +345,17 @@ fn mask_rules(descriptor: &mut ExplainedDescriptor, rules: &RuleTable, domain: &
     for explained in &mut descriptor.rules {
         let index = rules.by_name(domain, explained.name());
         // A reload can have removed the rule meanwhile.
-        let found = index.and_then(|index| Some((rules.rule(index)?, rules.extensions(index))));
+        let found = index.and_then(|index| rules.rule(index));
         match explained {
             ExplainedRule::Applied(applied) => {
                 applied.r#as = match found {
-                    Some((rule, extensions)) => anonymous_rule(rule, extensions),
+                    Some(rule) => anonymous_rule(rule),
                     None => masked_description(&applied.r#as),
                 };
             }
             ExplainedRule::Skipped(skipped) => {
                 skipped.why = match found {
-                    Some((rule, _)) => masked_clauses(&skipped.why, rule),
+                    Some(rule) => masked_clauses(&skipped.why, rule),
                     None => masked_description(&skipped.why),
                 };
             }

@@ -27,7 +27,6 @@ use gabion_driver::{Gap, GossipStatus};
 use gabion_observe::history::{DAY_S, Kind, PAUSE_S, Row};
 use gabion_observe::key_id::{id, id_in, id_text, unambiguous};
 use gabion_rule::network::Network;
-use gabion_rule::queue::Queue;
 use gabion_rule::{Key, KeyHasher, RuleIdx, manual};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -175,7 +174,7 @@ impl Search {
             };
             // The text may not find this key: a wait in a queue is recorded without its text, a
             // long text is cut, and the rule may spell the key otherwise than the operator did.
-            let is_nameless = Queue::of(admin.rules().extensions(index)).is_some()
+            let is_nameless = admin.rules().queue(index).is_some()
                 || counter.text.len() > WHOLE_TEXT_BYTES
                 || !self.sought.has_key(&self.hasher, &counter.text, None);
             if is_nameless && self.sought.has_rule(Some(&rule.domain), Some(&rule.name)) {

@@ -17,7 +17,6 @@ use gabion_rule::limits::MAX_DOCUMENT_BYTES;
 use gabion_rule::policy::{
     FlagSpec, MapReader, Policy, PolicyError, Problems, parse_file, read_limits,
 };
-use gabion_rule::receiver::Receiver;
 use gabion_support::files::{self, FileError};
 
 use crate::config::RuleFiles;
@@ -74,9 +73,9 @@ pub(crate) fn policy_with(
 }
 
 /// Reports two policies that name different receivers. A *receiver* is the webhook to which events
-/// are posted, and a member has only one. A policy stores it with its attributes.
+/// are posted, and a member has only one.
 fn check_receivers(map: &MapReader<'_, '_>, one: &Policy, other: &Policy) {
-    let receivers = [one, other].map(|policy| Receiver::of(&policy.attributes));
+    let receivers = [one, other].map(|policy| policy.receiver.as_ref());
     if matches!(receivers, [Some(one), Some(other)] if one != other) {
         let message = "two files have different sections events; keep one of the two";
         map.problem("rules_file", message);
@@ -131,6 +130,7 @@ fn join(all: &mut Policy, more: Policy) -> Vec<String> {
             }
         }
     }
+    all.receiver = all.receiver.take().or(more.receiver);
     all.rules.extend(more.rules);
     all.notices.extend(more.notices);
     conflicts

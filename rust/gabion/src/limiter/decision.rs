@@ -174,7 +174,7 @@ impl<'l> Decision<'l> {
             self.charges_response |= found.check.counted == Counted::Read && !found.check.holds();
             // `after` is the number of excess requests that the rule serves without a delay. The
             // rule's plan has the rate of its token bucket, from which the delay follows.
-            if let (Some(after), Mode::Enforce) = (rules.extensions(rule).delay, found.check.mode) {
+            if let (Some(after), Mode::Enforce) = (rules.delay(rule), found.check.mode) {
                 self.delay = self.delay.max(Delay {
                     ns: found.delay_ns(&policy.plans[usize::from(rule)], after),
                     label: policy.label(rule),

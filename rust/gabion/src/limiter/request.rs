@@ -301,7 +301,7 @@ impl Request<'_> {
             .filter(|found| found.check.mode == Mode::Enforce);
         let delays = enforced.filter_map(|found| {
             let rule = found.check.rule;
-            let undelayed = rules.extensions(rule).delay?;
+            let undelayed = rules.delay(rule)?;
             let plan = &self.policy.plans[usize::from(rule)];
             Some((found.delay_ns(plan, undelayed), found.check))
         });

@@ -24,7 +24,7 @@ use gabion_driver::HitWeight;
 use gabion_observe::zero_hits::warn_if_slot_is_skipped;
 use gabion_pipeline::lifecycle::{Decided, End, Estimate};
 use gabion_pipeline::run::{Charged, Progress};
-use gabion_rule::{Dropped, Pace, RuleIdx};
+use gabion_rule::{Dropped, RuleIdx};
 
 use super::clock::Stopwatch;
 use super::decision::Decision;
@@ -495,8 +495,8 @@ impl Request<'_> {
         }
     }
 
-    /// Warns about a synchronous check under a rule that needs to wait: a concurrency rule, an
-    /// exact rule, or a paced rule whose limit gives each member less than two hits. spec: exa-1
+    /// Warns about a synchronous check under a rule that needs to wait: a concurrency rule or
+    /// an exact rule. spec: exa-1
     #[cold]
     fn warn_if_inexact(
         &self,
@@ -506,9 +506,6 @@ impl Request<'_> {
         now_ns: u64,
     ) {
         let rules = &self.policy.ruleset.rules;
-        let counters = &self.policy.ruleset.counters;
-        // The *crowd* is the size of the cluster, as the gossip thread last wrote it to the table.
-        let members = u32::from(counters.as_ref().map_or(0, |table| table.crowd().members));
         if let Some(check) = batch.checks.iter().find(|check| takes_slot(check))
             && reporter.local_checks.pass(now_ns)
         {
@@ -524,23 +521,10 @@ impl Request<'_> {
             if rules.exact_name(check.rule).is_none() || !engine.owners.is_asking() {
                 continue;
             }
-            let index = usize::from(check.rule);
-            let rule = &rules.rules()[index].name;
-            // Under `paced`, each of n members may take only `remaining / 2n` hits at a time. That
-            // share rounds down to 0 if the limit is below 2n.
-            let limit = check.limit.unwrap_or(self.policy.plans[index].limit());
-            if rules.rules()[index].pace != Pace::Paced {
-                if reporter.local_checks.pass(now_ns) {
-                    let text = "a synchronous check decided an exact rule locally; use check_async";
-                    tracing::warn!(event = "exact_checked_locally", rule, "{text}");
-                }
-            } else if members > 1 && limit < 2 * members && reporter.local_checks.pass(now_ns) {
-                tracing::warn!(
-                    event = "paced_limit_too_small",
-                    rule,
-                    "a limit of {limit} is too small to divide among {members} members, so \
-                     synchronous checks are denied below it; use check_async"
-                );
+            if reporter.local_checks.pass(now_ns) {
+                let rule = &rules.rules()[usize::from(check.rule)].name;
+                let text = "a synchronous check decided an exact rule locally; use check_async";
+                tracing::warn!(event = "exact_checked_locally", rule, "{text}");
             }
         }
     }

@@ -121,9 +121,7 @@ impl Settings {
             *pace = pace.at(self.ordinal);
         }
         let table = RuleTable::with_attributes(policy.rules, &policy.attributes);
-        // Token buckets get keys that do not depend on their rate or burst, so that their counts
-        // survive a change of either.
-        let table = table.map_err(invalid)?;
+        let table = table.map_err(invalid)?.with_receiver(policy.receiver);
         // The specs describe each rule to the counter table, to gossip, and to the *pump*, which
         // moves counts between those two.
         let specs = TableSpecs::of(&table);

@@ -97,14 +97,11 @@ pub fn changes(before: &RuleTable, after: &RuleTable) -> Vec<Change> {
         let was = old.get_mut(&(rule.domain.as_str(), rule.name.as_str()));
         match was.and_then(Vec::pop) {
             None => {
-                let description = after.extensions(index).describe(rule);
+                let description = rule.describe();
                 found.push(Change::new(rule, What::Added(description)));
             }
             Some(was) => {
-                // A rule's further options, its *extensions*, are stored apart from the rule
-                // itself.
-                let extensions = before.attributes().attributes().extensions(was);
-                let mut parts = differences((was, extensions), (rule, after.extensions(index)));
+                let mut parts = differences(was, rule);
                 parts.extend(dependencies.differences(was, rule));
                 if !parts.is_empty() {
                     let kept = was.identity() == rule.identity()

@@ -15,8 +15,6 @@ const POLICY: &str = "limits:
 - {name: window, domain: d, descriptors: [{key: window}], rate: 5r/d, window: 2d, bucket: 1d,
    pace: exact}
 - {name: bucket, domain: d, descriptors: [{key: bucket}], rate: 1r/d, burst: 5, pace: exact}
-- {name: paced, domain: d, descriptors: [{key: paced}], rate: 1r/d, window: 2d, bucket: 1d,
-   pace: paced}
 - {name: login, domain: d, match: request, descriptors: [{key: user}], rate: 1r/d, burst: 5,
    pace: exact, charge: {after: response, status: [401]}}";
 
@@ -63,7 +61,6 @@ async fn a_parallel_burst_gets_exactly_the_limit() {
     let all = cluster(4);
     assert_eq!(burst(&all, 64, &[("window", "k")]).await, 10);
     assert_eq!(burst(&all, 64, &[("bucket", "k")]).await, 5);
-    assert_eq!(burst(&all, 64, &[("paced", "k")]).await, 2);
 
     let knows = |member: &Limiter| member.check_n(&[("bucket", "k")], 0).remaining() == Some(0);
     wait_for("replication", || all.iter().all(knows));

@@ -272,7 +272,10 @@ fn a_queue_that_cannot_work_is_refused_with_its_line_and_key() {
     for (options, part) in [
         ("rate: 1r/s, burst: 5, delay: 0, queue: 5", "keep one"),
         ("rate: 1r/s, overdraft: true, queue: 5", "cannot wait"),
-        ("rate: 1r/s, pace: paced, queue: 5", "remove pace"),
+        (
+            "rate: 9r/s, pace: strict, members: 2, queue: 5",
+            "remove pace",
+        ),
         ("rate: 1r/s, queue: {size: 5, fair_by: ''}", "queue.fair_by"),
         ("rate: 1r/s, queue: {size: 5, fair_by: user}", "rule's key"),
         ("rate: 1r/s, queue: {size: 5, fair_by: x}", "match: request"),

@@ -10,7 +10,7 @@ use gabion_lists::{Loaded, Sources, load_once};
 use gabion_observe::events::receiver_problem;
 use gabion_observe::masking::{Disclosure, masked_rule, masked_value};
 use gabion_rule::policy::{Policy, policy_to_yaml};
-use gabion_rule::{Mode, RuleIdx, RuleTable};
+use gabion_rule::{Mode, RuleTable};
 
 use super::mistakes::with_file_advice;
 use super::{ReferenceArgs, load, reference_process};
@@ -168,10 +168,9 @@ pub(super) fn descriptions(
     rules: &RuleTable,
     disclosure: Disclosure,
 ) -> impl Iterator<Item = String> + '_ {
-    let all = rules.rules().iter().zip(0..=RuleIdx::MAX);
-    all.map(move |(rule, index)| match disclosure {
-        Disclosure::Shown => rules.extensions(index).describe(rule),
-        Disclosure::Masked | Disclosure::Hashed => masked_rule(rule, rules.extensions(index)),
+    rules.rules().iter().map(move |rule| match disclosure {
+        Disclosure::Shown => rule.describe(),
+        Disclosure::Masked | Disclosure::Hashed => masked_rule(rule),
     })
 }
 
@@ -218,6 +217,7 @@ fn prepare(config: Config, path: &Path) -> Result<Prepared, String> {
 
 fn expand(config: &Config) -> String {
     policy_to_yaml(&Policy {
+        receiver: config.rules.receiver().cloned(),
         attributes: config.attributes.clone(),
         flags: config.flags.clone(),
         rules: config.rules.rules().to_vec(),

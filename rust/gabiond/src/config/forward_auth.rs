@@ -18,7 +18,6 @@ use gabion::http_request::{Field, Needs, descriptors};
 use gabion_rule::attributes::{Attributes, Networks};
 use gabion_rule::policy::yaml::Node;
 use gabion_rule::policy::{MapReader, Problems};
-use gabion_rule::queue::Queue;
 use gabion_rule::{Mode, Rule, RuleTable};
 
 use super::{Bind, Tls, WARNING, listen, located_name};
@@ -80,7 +79,7 @@ pub(super) fn read(
             .iter()
             .filter(|rule| rule.domain == domain && rule.mode != Mode::Disabled),
     );
-    let warnings = unsupported(table, &rules).chain(missing(table, &rules, &headers));
+    let warnings = unsupported(&rules).chain(missing(table, &rules, &headers));
     notices.extend(warnings.map(|warning| format!("{WARNING}{warning}")));
     Some(ForwardAuth {
         bind,
@@ -161,18 +160,20 @@ fn domain(map: &mut MapReader<'_, '_>, rules: &[Rule]) -> String {
 }
 
 /// Warnings about the rule options that forward auth cannot honour.
-fn unsupported<'r>(table: &'r RuleTable, rules: &'r [&Rule]) -> impl Iterator<Item = String> + 'r {
+fn unsupported(rules: &[&Rule]) -> impl Iterator<Item = String> {
     rules.iter().filter_map(|rule| {
-        let options = table.extensions(table.by_name(&rule.domain, &rule.name)?);
         let what = if rule.is_concurrency() {
             "never sees the end of a request, so it skips this rule"
-        } else if options.reserve {
+        } else if rule.reserve {
             "never sees the real cost, so it charges this rule one hit"
         } else if rule.charge.is_some() {
             "never sees the response, so it only reads this rule"
-        } else if options.delay.is_some() {
+        } else if rule.delay.is_some() {
             "does not delay, so it admits a burst at once"
-        } else if Queue::of(options).is_some_and(|queue| queue.timeout_ns >= RECIPE_TIMEOUT_NS) {
+        } else if rule
+            .queue
+            .is_some_and(|queue| queue.timeout_ns >= RECIPE_TIMEOUT_NS)
+        {
             "makes the proxy wait in this rule's queue; the recipes admit a request after 1 s, so \
              make sure that the proxy's timeout is above the queue's"
         } else {
@@ -192,16 +193,12 @@ const RECIPE_TIMEOUT_NS: u64 = 1_000_000_000;
 /// the attributes again with those turns removed.
 fn missing(table: &RuleTable, rules: &[&Rule], known: &BTreeMap<Bytes, HeaderName>) -> Vec<String> {
     let attributes = table.attributes().attributes();
-    let mut without_turns = attributes.clone();
-    for rule in rules {
-        let mut options = attributes.extensions(rule).clone();
-        if let Some(queue) = Queue::of(&options) {
-            // `None` removes the attribute by which the waiters take turns.
-            queue.add_to(None, &mut options);
-            without_turns.set_extensions(&rule.domain, &rule.name, options);
-        }
+    let rules = Vec::from_iter(rules.iter().map(|rule| (*rule).clone()));
+    let mut without_turns = rules.clone();
+    for rule in &mut without_turns {
+        rule.queue_fair_by = None;
     }
-    let needed = attributes_of(rules, &without_turns);
+    let needed = attributes_of(without_turns, attributes);
     let mut names = attributes_of(rules, attributes);
     // A `Field` is a standard attribute, which every call has.
     names.retain(|name| !known.contains_key(name.as_bytes()) && Field::named(name).is_none());
@@ -220,8 +217,7 @@ fn missing(table: &RuleTable, rules: &[&Rule], known: &BTreeMap<Bytes, HeaderNam
 }
 
 /// The attributes that a request must supply for these rules.
-fn attributes_of(rules: &[&Rule], attributes: &Attributes) -> BTreeSet<String> {
-    let rules = rules.iter().map(|rule| (*rule).clone()).collect();
+fn attributes_of(rules: Vec<Rule>, attributes: &Attributes) -> BTreeSet<String> {
     let table = RuleTable::with_attributes(rules, attributes).ok();
     BTreeSet::from_iter(table.iter().flat_map(|table| Needs::of(table).attributes))
 }

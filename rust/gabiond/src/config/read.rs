@@ -16,9 +16,8 @@ use gabion::config::{check_ordinal, discovery, file_of, gossip, member, ordinal}
 use gabion::settings::Tuning;
 use gabion_driver::StateFile;
 use gabion_observe::masking::{Disclosure, mask_generated_names};
-use gabion_rule::attributes::Attributes;
 use gabion_rule::policy::{MapReader, Policy, Problems};
-use gabion_rule::{Mode, Rule, RuleTable};
+use gabion_rule::{Mode, RuleTable};
 use gabion_support::files;
 
 use super::answers::answers;
@@ -73,7 +72,7 @@ pub(super) fn config(
     let gossip = gossip(&mut map, discovery, &mut notices, &mut watched);
     let exact_timeout = gabion::config::exact_timeout(&mut map, EXACT_TIMEOUT_MIN_NS);
     check_ordinal(&policy.rules, runtime.member_place, &map);
-    let rules = rule_table(&map, policy.rules, &policy.attributes, problems);
+    let rules = rule_table(&map, &policy, problems);
     // Warnings about rules that will not work as written in gabiond.
     notices.extend(rules.iter().flat_map(shortfalls::warnings));
     let auth = forward_auth::read(
@@ -125,16 +124,11 @@ fn admin_token(
 }
 
 /// Compiles the rules of all sources together; `None` if they conflict.
-fn rule_table(
-    map: &MapReader<'_, '_>,
-    rules: Vec<Rule>,
-    attributes: &Attributes,
-    problems: &Problems,
-) -> Option<RuleTable> {
-    match RuleTable::with_attributes(rules, attributes) {
+fn rule_table(map: &MapReader<'_, '_>, policy: &Policy, problems: &Problems) -> Option<RuleTable> {
+    match RuleTable::with_attributes(policy.rules.clone(), &policy.attributes) {
         // This makes the keys of token buckets independent of their rate and burst, so that their
         // counters survive a change of either.
-        Ok(rules) => Some(rules),
+        Ok(rules) => Some(rules.with_receiver(policy.receiver.clone())),
         Err(_) if !problems.is_empty() => None, // already reported, with a location
         Err(errors) => {
             for error in &errors {
@@ -171,9 +165,6 @@ fn policy(
             mask_generated_names(&mut found.policy);
         }
         notices.extend(found.notices);
-        // `Attributes` also holds each rule's further options, its *extensions*, which must follow
-        // the rules.
-        policy.attributes.add_extensions(&found.policy.attributes);
         policy.rules.extend(found.policy.rules);
         policy.notices.extend(found.policy.notices);
         watched.extend(found.watched);

@@ -139,12 +139,8 @@ pub(super) fn section(
 /// Gives every rule `pace: exact`, under which a request asks the one member that owns its key.
 /// Rules that are not enforced still decide locally.
 fn make_exact(policy: &mut Policy) {
-    for rule in &policy.rules {
-        let mut extensions = policy.attributes.extensions(rule).clone();
-        extensions.exact = true;
-        policy
-            .attributes
-            .set_extensions(&rule.domain, &rule.name, extensions);
+    for rule in &mut policy.rules {
+        rule.pace = gabion_rule::Pace::Exact;
     }
 }
 

@@ -27,7 +27,7 @@ fn ignored_delays(table: &RuleTable) -> Vec<String> {
                 for their turn, lower burst and replace delay with queue";
     let mut warnings = Vec::new();
     for (index, rule) in (0..).zip(table.rules()) {
-        if rule.mode != Mode::Disabled && table.extensions(index).delay.is_some() {
+        if rule.mode != Mode::Disabled && table.delay(index).is_some() {
             warnings.push(warning(rule, text));
         }
     }
@@ -42,10 +42,9 @@ fn ignored_delays(table: &RuleTable) -> Vec<String> {
 /// rules with one price can use the common cost, so only the other rules count against that bound.
 fn unreported_costs(table: &RuleTable) -> Vec<String> {
     let mut domains = BTreeMap::<&str, BTreeMap<Option<String>, Vec<&Rule>>>::new();
-    for (index, rule) in (0..).zip(table.rules()) {
-        let extensions = table.extensions(index);
-        if extensions.reserve {
-            let price = Price::of(extensions, Kind::Cost).map(Price::to_string);
+    for rule in table.rules() {
+        if rule.reserve {
+            let price = Price::of(rule, Kind::Cost).map(Price::to_string);
             let by_price = domains.entry(&rule.domain).or_default();
             by_price.entry(price).or_default().push(rule);
         }

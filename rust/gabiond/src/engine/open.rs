@@ -22,7 +22,6 @@ use gabion_driver::monotonic_ns;
 use gabion_observe::zero_hits::warn_if_slot_is_skipped;
 use gabion_pipeline::Batch;
 use gabion_pipeline::lifecycle::{Decided, End, Estimate, QueueOutcome, Queued, reports};
-use gabion_rule::queue::Queue;
 use gabion_rule::{RuleTable, Scan};
 
 use super::gather::Call;
@@ -40,7 +39,7 @@ const MAYBE_NOT_ADMITTED: [&[u8]; 2] = [b"429", b"0"];
 /// unnoticed.
 fn warn_if_cut_short(queued: Queued, rules: &RuleTable) {
     static THROTTLE: Throttle = Throttle::new();
-    let Some(queue) = Queue::of(rules.extensions(queued.rule)) else {
+    let Some(queue) = rules.queue(queued.rule) else {
         return;
     };
     let Some(rule) = rules.rule(queued.rule) else {

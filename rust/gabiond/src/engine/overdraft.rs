@@ -17,7 +17,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use gabion_pipeline::Check;
-use gabion_rule::{Mode, Overdraft as Setting, price};
+use gabion_rule::{Mode, Overdraft as Setting};
 use gabion_table::Overdraft;
 
 use crate::policy::Policy;
@@ -37,7 +37,7 @@ pub(super) fn assign(policy: &Policy, request: &RateLimitRequest, checks: &mut [
     for check in checks.iter_mut().filter(|check| !check.refund) {
         // An index beyond the rules belongs to a limit that the request stated for itself.
         let setting = match policy.rules().rule(check.rule) {
-            Some(_) => policy.rules().extensions(check.rule).overdraft,
+            Some(_) => policy.rules().overdraft(check.rule),
             None => policy.override_overdraft,
         };
         if matches!(setting, Setting::Reference) && (has_cost || is_used_as_budget(policy, check)) {
@@ -77,7 +77,7 @@ fn warn(policy: &Policy, tally: &RuleTally, check: &Check) {
     };
     // A rule's price computes the cost from the request. That can come to 0 without the caller
     // having meant a 0-hit check.
-    if price::is_set(policy.rules().extensions(check.rule)) {
+    if policy.rules().has_price(check.rule) {
         return;
     }
     if tally.overdraft_warning.pass(gabion_driver::monotonic_ns()) {

@@ -156,7 +156,7 @@ fn reserving<'t>(table: &'t RuleTable, domain: &'t [u8]) -> impl Iterator<Item =
     let all = table.rules().iter().zip(0..=RuleIdx::MAX);
     let in_domain = all.filter(move |(rule, _)| rule.domain.as_bytes() == domain);
     let indices = in_domain.map(|(_, index)| index);
-    indices.filter(|index| table.extensions(*index).reserve)
+    indices.filter(|index| table.reserves(*index))
 }
 
 /// Makes room by taking the most frequent cost as the common one, if the other rules can then be

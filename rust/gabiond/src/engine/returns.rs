@@ -82,7 +82,7 @@ impl Engine {
             .checks
             .iter()
             .filter(|check| check.holds())
-            .map(|check| policy.rules().extensions(check.rule).expiry_ns)
+            .map(|check| policy.rules().rule(check.rule)?.expiry_ns)
             .map(|expiry_ns| expiry_ns.unwrap_or(SLOT_EXPIRY_NS))
             .max();
         if let Some(id) = self.core.lease(held, life_ns.unwrap_or(SLOT_EXPIRY_NS)) {

@@ -254,7 +254,7 @@ impl Limit {
             if source.entry.named {
                 name = rule.limiter.clone().into();
             }
-            fields = table.extensions(index).metadata.as_deref();
+            fields = table.rule(index).and_then(|rule| rule.metadata.as_deref());
             Plan::new(&rule.algorithm)
         } else {
             let unit = OverrideUnit::ALL[usize::from(index) - table.rules().len()];

@@ -160,9 +160,7 @@ impl<'p> Decider<'p> {
         let unlimited = rules.map(|(rule, spec)| without_limit(rule, spec));
         let demand = GrowingTable::new(unlimited.collect())?;
         let table = GrowingTable::new(specs)?;
-        let rules = policy.written.iter().zip(0..=RuleIdx::MAX);
-        let reports =
-            rules.map(|(rule, index)| RuleReport::new(rule, policy.table.extensions(index)));
+        let reports = policy.written.iter().map(RuleReport::new);
         let bans = DeniedKeys::private().map_err(|error| error.to_string())?;
         table.counters.set_denied_keys(bans.into());
         Ok(Self {

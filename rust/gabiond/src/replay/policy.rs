@@ -333,12 +333,11 @@ impl Policy {
     /// a rule computes a request's cost, or an estimate of it, from attributes.
     pub(super) fn caveats(&self, index: RuleIdx, is_present: &[bool]) -> Vec<String> {
         let rule = &self.written[usize::from(index)];
-        let options = self.table.extensions(index);
         if rule.is_concurrency() {
             return vec!["it limits requests in flight, which a replay does not follow".into()];
         }
         let mut inputs = self.inputs(rule);
-        let price = Price::of(options, Kind::Cost).or(Price::of(options, Kind::Estimate));
+        let price = Price::of(rule, Kind::Cost).or(Price::of(rule, Kind::Estimate));
         if let Some(price) = price {
             inputs.extend(self.raw_inputs(rule, price.names().map(str::to_owned).collect()));
         }
@@ -357,7 +356,7 @@ impl Policy {
         }
         // `reserve` and `overdraft` are for requests of varying cost. Without a price, the caller
         // would supply that cost, and a log does not have it.
-        let is_metered = options.reserve || options.overdraft != Default::default();
+        let is_metered = rule.reserve || rule.overdraft != Default::default();
         let fixed = [
             (rule.mode == Mode::Disabled, "it is disabled"),
             (
@@ -373,20 +372,20 @@ impl Policy {
                 "requests are charged at once, by their logged status",
             ),
             (
-                options.reserve && Price::of(options, Kind::Cost).is_some(),
+                rule.reserve && Price::of(rule, Kind::Cost).is_some(),
                 "a request passes if its cost fits; a live one passes if its estimate does",
             ),
-            (options.delay.is_some(), "delayed requests count as allowed"),
+            (rule.delay.is_some(), "delayed requests count as allowed"),
             (
-                queue::is_for_rate(rule, options),
+                queue::is_for_rate(rule),
                 "nothing waits: requests that its queue would hold count as denied",
             ),
             (
-                options.reference.is_some(),
+                rule.reference.is_some(),
                 "it counts as a native rule, not in reference mode",
             ),
             (
-                rule.pace != Pace::Fast,
+                rule.pace.is_strict(),
                 "pace is ignored, as on a single member",
             ),
             (

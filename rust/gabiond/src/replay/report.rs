@@ -10,7 +10,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use gabion_rule::{Extensions, Rule};
+use gabion_rule::Rule;
 use serde::Serialize;
 
 use super::clients::Client;
@@ -108,10 +108,10 @@ impl Report {
 }
 
 impl RuleReport {
-    pub(super) fn new(rule: &Rule, options: &Extensions) -> Self {
+    pub(super) fn new(rule: &Rule) -> Self {
         Self {
             name: rule.name.clone(),
-            rule: options.describe(rule),
+            rule: rule.describe(),
             ..Self::default()
         }
     }

@@ -12,7 +12,7 @@ use crate::common::*;
 const PATIENT: &str = "exact_timeout_min: 2m\njson_bind: 127.0.0.1:0\n";
 const RULES: &str = "limits:
 - {name: k, domain: d, rate: 5r/h, pace: exact, descriptors: [{key: k}]}
-- {name: paced, domain: d, rate: 1r/h, pace: paced, descriptors: [{key: paced}]}
+- {name: once, domain: d, rate: 1r/h, pace: exact, descriptors: [{key: once}]}
 - {name: fast, domain: d, rate: 9r/h, descriptors: [{key: fast}]}
 - {name: cost, domain: d, rate: 9r/h, pace: exact, overdraft: true, descriptors: [{key: cost}]}
 - {name: login, domain: d, match: request, rate: 1r/h, pace: exact, descriptors: [{key: user}],
@@ -96,7 +96,7 @@ fn a_paced_rule_has_no_shares_and_explain_names_the_owner() {
             "--member",
             &member.admin.to_string(),
             "d",
-            "paced=a",
+            "once=a",
         ])
     };
     let texts = members.each_ref().map(explain);
@@ -108,7 +108,7 @@ fn a_paced_rule_has_no_shares_and_explain_names_the_owner() {
         text.assert_contains("answer: OK");
         assert_eq!(text.contains(&address), at != owner, "{text}");
     }
-    assert_eq!(burst(&members, "d paced=a"), 1);
+    assert_eq!(burst(&members, "d once=a"), 1);
 }
 
 // spec: exa-10

@@ -119,3 +119,10 @@ fn what_any_release_has_stored_opens_without_loss() {
         });
     }
 }
+
+/// Release 0.5.0 wrote the state file under `pace: paced`. The configuration beside it has had the
+/// upgrade step, and says `pace: exact`.
+#[test]
+fn counts_that_were_stored_under_paced_open_under_exact() {
+    check_folder(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored-paced"));
+}

@@ -232,7 +232,7 @@ fn an_explicit_error_budget_survives_the_global_one() {
     ];
     let rules = catalog(&lines).unwrap().rules;
     assert_eq!(
-        [0, 1].map(|at| rules[at].rule.error_budget_ppm),
+        [0, 1].map(|at| rules[at].rule.error_budget_ppm()),
         [10_000, 200_000]
     );
 }

@@ -272,7 +272,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         let table = self.table();
         // Any state but `Off` makes the pipeline apply the rule's `ban`. `is_rare` is a quick test
         // that is true of every such rule.
-        if table.is_rare(rule) && table.extensions(rule).ban_seconds.is_some() {
+        if table.is_rare(rule) && table.ban_seconds(rule).is_some() {
             check.ban = BanState::Clear;
         }
         selector.add_check(check);
@@ -288,7 +288,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
     fn delay_of(&self, finding: Finding<'_>) -> Option<Delay> {
         let check = finding.check;
         // `delay` is how much of the burst passes without a wait.
-        let undelayed = self.table().extensions(check.rule).delay?;
+        let undelayed = self.table().delay(check.rule)?;
         let sub = &self.catalog.zones[usize::from(check.zone)].subs[usize::from(check.index)];
         let ms = finding.delay_ns(&sub.plan, undelayed) / 1_000_000;
         if ms == 0 {

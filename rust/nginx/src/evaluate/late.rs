@@ -66,7 +66,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
             // parses the value directly, without the warning that `self.cost` would log.
             return cost::parse(self.request.value(variable)?);
         }
-        let is_priced = price::is_set(self.catalog.table.extensions(check.rule));
+        let is_priced = self.catalog.table.has_price(check.rule);
         // A redirect may have emptied a cost that was read from the URI. The copy from admission
         // then applies.
         let is_lost = |_: &u64| self.request.value(variable).is_none_or(<[u8]>::is_empty);

@@ -22,8 +22,7 @@ use std::sync::{Arc, OnceLock};
 
 use gabion_driver::monotonic_ns;
 use gabion_observe::events::receiver_problem;
-use gabion_rule::price::{Kind, Price};
-use gabion_rule::{blocked_proxies, queue};
+use gabion_rule::blocked_proxies;
 
 use super::body::Body;
 use super::conf::{Compiled, Draft, PerBlock, Plan, Ready};
@@ -215,7 +214,7 @@ impl Draft {
             if of_http.contains(&rule.name) {
                 continue;
             }
-            if catalog.table.extensions(at).delay.is_some() {
+            if catalog.table.delay(at).is_some() {
                 let why = "a rule in stream cannot delay connections; remove delay=";
                 return Err(ConfError::new(DIRECTIVE, &rule.name, why));
             }
@@ -227,9 +226,8 @@ impl Draft {
     /// Collects the templates of a rule.
     pub(super) fn templates<'b>(&'b self, bound: &'b Bound) -> Templates<'b> {
         let costs = self.settings.costs.get(&bound.rule.name);
-        let extensions = self.settings.attributes.extensions(&bound.rule);
-        let fair_by = queue::fair_by(extensions);
-        let is_priced = Price::of(extensions, Kind::Cost).is_some();
+        let fair_by = bound.rule.queue_fair_by.as_ref();
+        let is_priced = bound.rule.cost.is_some();
         // A price, which is a cost from the rules file, overrides the default cost of 1 that a
         // directive with `reserve=0` implies.
         let named = costs.filter(|costs| !(is_priced && costs.is_cost_implied));

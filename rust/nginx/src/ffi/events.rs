@@ -23,7 +23,6 @@ use gabion_observe::billing::{Sweeper, is_billed};
 use gabion_observe::events::{Event, Events, MEMORY_BYTES, Reader};
 use gabion_observe::history::{HISTORY_BYTES, History};
 use gabion_rule::RuleTable;
-use gabion_rule::receiver::Receiver;
 
 use super::conf::Ready;
 use super::cycle::Process;
@@ -69,7 +68,7 @@ fn open(rules: &RuleTable) -> io::Result<()> {
     {
         events.names().allocate(mapping::words)?;
     }
-    if Receiver::of(rules.attributes().attributes()).is_some() {
+    if rules.receiver().is_some() {
         let (sender, receiver) = UnixDatagram::pair()?;
         sender.set_nonblocking(true)?;
         receiver.set_nonblocking(true)?;

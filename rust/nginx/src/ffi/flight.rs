@@ -27,7 +27,7 @@ use gabion::exact::{self, Claim, Ending, Lapse, Ruling, Waited};
 use gabion_observe::cost;
 use gabion_pipeline::lifecycle::{Decided, Ended, Estimate, Host, Lifecycle, Terms};
 use gabion_pipeline::{Batch, Check};
-use gabion_rule::{Counted, price};
+use gabion_rule::Counted;
 use gabion_table::in_flight::{Slot, Slots};
 use ngx::ffi::ngx_event_t;
 
@@ -441,7 +441,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
     /// reservation is settled at the end anyway. A price is a cost from the rules file.
     fn has_late_cost(&self, check: &Check) -> bool {
         let compiled = &self.ready.compiled[usize::from(check.rule)];
-        let has_price = || price::is_set(self.ready.catalog.table.extensions(check.rule));
+        let has_price = || self.ready.catalog.table.has_price(check.rule);
         check.counted == Counted::Read && !check.holds() && (compiled.cost.is_some() || has_price())
     }
 

@@ -39,7 +39,6 @@
 
 use std::collections::BTreeMap;
 
-use gabion_rule::queue::Queue;
 use gabion_rule::{Holds, RuleIdx, RuleTable};
 use ngx::ffi::ngx_int_t;
 
@@ -96,11 +95,11 @@ pub(super) fn arrange(limits: &mut Limits, loc: &LocConf, draft: &Draft, table: 
     let mut has_slot = false;
     let mut has_delay = false;
     for at in rules(limits, table) {
-        has_queue |= Queue::of(table.extensions(at)).is_some();
+        has_queue |= table.queue(at).is_some();
         has_slot |= table
             .meter(at)
             .is_some_and(|meter| meter.holds == Holds::Slot);
-        has_delay |= table.extensions(at).delay.is_some();
+        has_delay |= table.delay(at).is_some();
     }
     limits.previews_buckets =
         has_delay && !limits.buckets.is_empty() && !loc.limit_req.is_dry_run();

@@ -18,7 +18,6 @@ use gabion_pipeline::run::Sole;
 use gabion_pipeline::stats::Counter;
 use gabion_rule::dependencies;
 use gabion_rule::price::Price;
-use gabion_rule::queue::Queue;
 
 use super::conf::{Draft, Limits, LocConf, Plan};
 use super::order;
@@ -110,7 +109,7 @@ fn two_queues_warning(draft: &Draft, phases: [&Limits; 2]) -> Option<String> {
     let of_domains = domains.flat_map(|domain| table.request_rules(domain.as_bytes()));
     let queued = named
         .chain(of_domains)
-        .find(|at| Queue::of(table.extensions(**at)).is_some())?;
+        .find(|at| table.queue(**at).is_some())?;
     Some(format!(
         "a request holds its slot of zone {zone} while it waits in the queue of rule {}; give a \
          location only one kind of queue",
@@ -121,10 +120,7 @@ fn two_queues_warning(draft: &Draft, phases: [&Limits; 2]) -> Option<String> {
 /// A warning if a request takes a slot before access checks, and can wait after them.
 fn late_wait_warning(draft: &Draft, early: &Limits, deferred: &Limits) -> Option<String> {
     let table = &draft.plan.as_ref()?.catalog.table;
-    let waits = |at: u16| {
-        let extensions = table.extensions(at);
-        extensions.delay.is_some() || Queue::of(extensions).is_some()
-    };
+    let waits = |at: u16| table.delay(at).is_some() || table.queue(at).is_some();
     if !deferred.buckets.iter().any(Bucket::can_delay) && !order::rules(deferred, table).any(waits)
     {
         return None;
@@ -183,7 +179,7 @@ fn describe_rules(limits: &mut Limits, draft: &Draft, plan: &Plan) {
         for &at in limits.rules.iter().chain(of_domain) {
             let rule = &catalog.rules[usize::from(at)].rule;
             limits.has_costs |= costs.contains_key(&rule.name);
-            let has_queue = Queue::of(table.extensions(at)).is_some();
+            let has_queue = table.queue(at).is_some();
             let outlasts_decision = rule.charge.is_some() || table.holds(at);
             limits.has_flight |= is_exact(catalog, at) || has_queue || outlasts_decision;
         }
@@ -398,7 +394,7 @@ fn read_at_decision<'d>(draft: &'d Draft, plan: &'d Plan, at: u16) -> Vec<&'d St
         all.extend(read.map(|source| &source.template));
     }
     // A price is a cost from the rules file, which is computed from attributes too.
-    if let Some((_, price)) = Price::on_arrival(rule, catalog.table.extensions(at)) {
+    if let Some((_, price)) = Price::on_arrival(rule) {
         let derived = catalog.table.attributes().attributes();
         let names = Vec::from_iter(price.names().flat_map(|name| derived.sources_of(name)));
         let read = catalog

@@ -13,8 +13,7 @@
 //! An `Applied` is a rule in force at a level, with the name that selects it and whether it is
 //! deferred. Its `at` is its index among all rules.
 
-use gabion_rule::queue::Queue;
-use gabion_rule::{Mode, price};
+use gabion_rule::Mode;
 
 use super::levels::{Applied, Level, Rules, SELECTORS, described};
 use super::locations::Locations;
@@ -54,16 +53,15 @@ fn pays(applied: Applied<'_>, limiter: &str, rules: &Rules<'_>) -> bool {
     // Other rules charge after the response, unless this module itself has rejected the request.
     // nginx's own limiters reject with 503 by default.
     let rule = applied.rule;
-    let extensions = rules.catalog.table.extensions(applied.at);
     let costs = rules.settings.costs.get(&rule.name);
     let has_cost = match costs.and_then(|costs| costs.cost.as_ref()) {
         Some(cost) => variables(cost)
             .iter()
             .all(|name| is_among(name, &OF_REQUEST)),
-        None => rule.charge.is_some() && !extensions.reserve,
+        None => rule.charge.is_some() && !rule.reserve,
     };
     has_cost
-        && !price::is_set(extensions)
+        && !rule.has_price()
         && !limiter.starts_with("gabion_")
         && rule
             .charge
@@ -99,9 +97,9 @@ fn later_limiter<'d>(
     let beside = applied
         .iter()
         .filter(|rule| rule.is_deferred == quota.is_deferred);
-    let mut extensions = beside.map(|rule| rules.catalog.table.extensions(rule.at));
-    let has_delay = extensions.clone().any(|options| options.delay.is_some());
-    let has_queue = extensions.any(|options| Queue::of(options).is_some())
+    let mut beside = beside.map(|applied| applied.rule);
+    let has_delay = beside.clone().any(|rule| rule.delay.is_some());
+    let has_queue = beside.any(|rule| rule.queue.is_some())
         || level
             .arguments("gabion_limit_conn")
             .any(|word| word.starts_with("queue="));

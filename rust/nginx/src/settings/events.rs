@@ -8,7 +8,6 @@
 
 use std::path::PathBuf;
 
-use gabion_rule::attributes::Attributes;
 use gabion_rule::receiver::Receiver;
 
 use super::Settings;
@@ -60,19 +59,17 @@ impl Directives {
 }
 
 impl Settings {
-    /// The attributes of its policy, with the receiver that the directives name.
-    pub(crate) fn attributes_with_receiver(&self) -> Result<Attributes, ConfError> {
-        let mut attributes = self.attributes.clone();
+    /// The receiver that the directives or the rules file name.
+    pub(crate) fn receiver(&self) -> Result<Option<Receiver>, ConfError> {
         let Some(mut receiver) = self.events.receiver.clone() else {
-            return Ok(attributes);
+            return Ok(self.file_receiver.clone());
         };
-        if Receiver::of(&attributes).is_some() {
+        if self.file_receiver.is_some() {
             let why = "gabion_rules_file has the section events too; keep one of the two";
             return Err(ConfError::new(URL, "", why));
         }
         receiver.token_file.clone_from(&self.events.token_file);
         receiver.ca_file.clone_from(&self.events.ca_file);
-        receiver.add_to(&mut attributes);
-        Ok(attributes)
+        Ok(Some(receiver))
     }
 }

@@ -17,7 +17,7 @@ use super::{Settings, ZoneWords};
 use crate::cost::Costs;
 use crate::error::ConfError;
 use crate::limits::{RULES_MAX, ZONE_BYTES_MAX, ZONE_BYTES_MIN, ZONES_MAX};
-use crate::words::read_rule;
+use crate::words::rule_words;
 
 /// How rules are replicated, by name.
 #[derive(Debug, Default)]
@@ -72,7 +72,7 @@ impl Settings {
     }
 
     /// Applies `gabion_limit_rule`. The words that only nginx has are taken out here, and
-    /// [`read_rule`] parses the rest.
+    /// [`rule_words`] parses the rest.
     pub(super) fn rule(&mut self, args: &[&str], place: Place) -> Result<(), ConfError> {
         let mut others = Vec::new();
         let mut costs = Costs::default();
@@ -87,13 +87,13 @@ impl Settings {
                 others.push(word);
             }
         }
-        let mut words = read_rule(&others, place.clone(), &mut self.attributes)?;
+        let mut words = rule_words(&others, place.clone())?;
         // `reserve=N` implies the policy's `reserve: true`, so the rule is parsed again with that
         // word. A `bare` directive sets no limit, and may only add to a rule of the rules file, so
         // it is left as it is.
         if costs.estimate.is_some() && !words.bare {
             others.push("reserve=true");
-            words = read_rule(&others, place, &mut self.attributes)?;
+            words = rule_words(&others, place)?;
         }
         if self.rules.len() >= RULES_MAX {
             let why = format!("more than {RULES_MAX} rules");

@@ -30,7 +30,6 @@ fn config(gossip: &str, backend: u16, timeout: &str) -> String {
         gabion_limit_rule fixed $arg_k rate=5r/w pace=exact;
         gabion_limit_rule sliding $arg_k rate=5r/w bucket=1d pace=exact;
         gabion_limit_rule bucket $arg_k rate=1r/d burst=5 pace=exact;
-        gabion_limit_rule paced $arg_k rate=5r/w pace=paced;
         gabion_limit_rule many $arg_k rate=300r/w pace=exact;
         gabion_limit_rule absent $arg_absent rate=5r/w;
         gabion_limit_req_zone $arg_k zone=slow:1m rate=1r/m exact;
@@ -42,7 +41,6 @@ fn config(gossip: &str, backend: u16, timeout: &str) -> String {
           location /fixed {{ gabion_limit fixed absent; empty_gif; }}
           location /sliding {{ gabion_limit sliding; gabion_after_access on; empty_gif; }}
           location /bucket {{ gabion_limit bucket; empty_gif; }}
-          location /paced {{ gabion_limit paced; empty_gif; }}
           location /many {{ gabion_limit many; empty_gif; }}
           location /zone {{ gabion_limit_req zone=slow burst=4 nodelay;
             gabion_limit_req zone=empty; empty_gif; }}
@@ -169,7 +167,7 @@ fn respond(logins: Vec<TcpStream>, status: u16) {
 #[test]
 fn a_parallel_burst_gets_exactly_the_limit() {
     Cluster::check(3, |cluster| {
-        let paths = "fixed sliding bucket paced zone all redirect";
+        let paths = "fixed sliding bucket zone all redirect";
         for path in paths.split(' ') {
             let burst = cluster.send(&format!("/{path}?k={path}"), 48);
             assert_eq!(count(burst, 200), 5, "{path}");
@@ -417,10 +415,9 @@ fn reloads_keep_the_limit_and_the_logins_in_flight() {
 }
 
 #[test]
-fn a_lone_instance_asks_nobody_and_uses_no_shares() {
-    let rules = "gabion_limit_rule a $uri rate=5r/w pace=exact;
-                 gabion_limit_rule b $uri rate=5r/w pace=paced;";
-    let nginx = Nginx::start("1", &limited(rules, "a b"));
+fn a_lone_instance_asks_nobody() {
+    let rules = "gabion_limit_rule a $uri rate=5r/w pace=exact;";
+    let nginx = Nginx::start("1", &limited(rules, "a"));
     assert_eq!(nginx.statuses("/", 6), [200, 200, 200, 200, 200, 429]);
     assert_eq!(nginx.state()["exact"], Value::Null);
 }

@@ -71,7 +71,7 @@ fn local_rules_and_zones_count_on_one_instance_only() {
 #[test]
 fn local_is_refused_where_it_contradicts_another_word() {
     refused(
-        &site("gabion_limit_rule r $uri rate=9r/s pace=paced local;", ""),
+        &site("gabion_limit_rule r $uri rate=9r/s pace=exact local;", ""),
         "remove pace=",
     );
     refused(

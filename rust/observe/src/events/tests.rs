@@ -66,8 +66,10 @@ impl Member {
         let text = "limits: [{name: r, domain: d, descriptors: [{key: k}], rate: 10r/d, \
                     notify: [50%, 80%, 100%]}]";
         let policy = parse_limits("test", text).unwrap();
-        let rules = RuleTable::with_attributes(policy.rules, &policy.attributes).unwrap();
-        let spec = SubSpec::of(&rules.rules()[0]).extended(rules.extensions(0));
+        let rules = RuleTable::with_attributes(policy.rules, &policy.attributes)
+            .unwrap()
+            .with_receiver(policy.receiver);
+        let spec = SubSpec::of(&rules.rules()[0]);
         let ruleset = Ruleset {
             rules: rules.into(),
             hasher: KeyHasher::new([7; 16]),

@@ -29,7 +29,6 @@ use std::sync::Arc;
 
 use gabion_pipeline::thresholds::{Level, Period};
 use gabion_pipeline::{Check, Store};
-use gabion_rule::notify::Thresholds;
 use gabion_rule::{Key, RuleIdx, RuleTable};
 
 use super::Shared;
@@ -61,7 +60,7 @@ pub(super) struct Crossing {
 impl Crossing {
     /// One event for each threshold that was crossed.
     pub(super) fn events(&self) -> impl Iterator<Item = Event> + '_ {
-        let all = Thresholds::of(self.rules.extensions(self.rule));
+        let all = self.rules.notify(self.rule).unwrap_or_default();
         let crossed = all.up_to(self.level.percent()).above(self.reported);
         crossed.iter().filter_map(|percent| self.event(percent))
     }
@@ -115,7 +114,7 @@ impl Shared {
         let at_most = candidate.at_most;
         let now_ns = candidate.now_ns;
         let memory = &self.memory;
-        let thresholds = Thresholds::of(rules.extensions(check.rule));
+        let thresholds = rules.notify(check.rule).unwrap_or_default();
         let reachable = thresholds.up_to(at_most.percent());
         reachable.highest()?;
         let period = Period::of(rules.rule(check.rule)?, now_ns)?;

@@ -8,7 +8,7 @@
 //! The member then logs `queue_not_fair`, and the console warns until a waiter has a value.
 // defines: que-15
 
-use gabion_rule::queue::{Tenant, fair_by};
+use gabion_rule::queue::Tenant;
 use gabion_rule::{RuleIdx, RuleTable};
 
 use super::{History, rule_id};
@@ -35,7 +35,7 @@ impl History {
     }
 
     pub(super) fn note_tenant(&self, rules: &RuleTable, rule: RuleIdx, tenant: Tenant) {
-        let Some(attribute) = fair_by(rules.extensions(rule)) else {
+        let Some(attribute) = rules.fair_by(rule) else {
             return;
         };
         let queue = queue_id(rules, rule, attribute);
@@ -50,7 +50,7 @@ impl History {
 
     /// The warning for a rule whose waiters all share one turn, if they do.
     pub fn missing_tenants(&self, rules: &RuleTable, rule: RuleIdx) -> Option<String> {
-        let attribute = fair_by(rules.extensions(rule))?;
+        let attribute = rules.fair_by(rule)?;
         let queue = queue_id(rules, rule, attribute);
         if self.rules.without_tenant(queue) < self.waiters_min(queue) {
             return None;

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use gabion_rule::policy::Policy;
-use gabion_rule::{Clause, DescriptorPattern, Extensions, Rule, Test, ValuePattern};
+use gabion_rule::{Clause, DescriptorPattern, Rule, Test, ValuePattern};
 
 use super::{MASK, fingerprint};
 use crate::credential::{credential_start, has_random_word};
@@ -112,13 +112,13 @@ fn fragments(rule: &Rule, hidden: &[&[u8]]) -> Vec<Fragment> {
 }
 
 /// A rule's description, with the credentials among its values masked.
-pub fn masked_rule(rule: &Rule, extensions: &Extensions) -> String {
-    description(rule, extensions, &[])
+pub fn masked_rule(rule: &Rule) -> String {
+    description(rule, &[])
 }
 
 /// As [`masked_rule`], and without the clients that its conditions and tiers name.
-pub fn anonymous_rule(rule: &Rule, extensions: &Extensions) -> String {
-    description(rule, extensions, &client_attributes(rule))
+pub fn anonymous_rule(rule: &Rule) -> String {
+    description(rule, &client_attributes(rule))
 }
 
 /// The attributes for which a rule has a counter for each value. Their values name its clients.
@@ -128,8 +128,8 @@ fn client_attributes(rule: &Rule) -> Vec<&[u8]> {
     open.map(|part| &part.key[..]).collect()
 }
 
-fn description(rule: &Rule, extensions: &Extensions, hidden: &[&[u8]]) -> String {
-    let description = extensions.describe(rule);
+fn description(rule: &Rule, hidden: &[&[u8]]) -> String {
+    let description = rule.describe();
     // The search skips the rule's name and domain, since a name may look like any fragment.
     let head = format!("{} domain={}", rule.name, rule.domain);
     let (head, mut rest) = description
@@ -195,12 +195,7 @@ pub fn mask_generated_names(policy: &mut Policy) {
         while !taken.insert((rule.domain.clone(), name.clone())) {
             name.push('~');
         }
-        // A rule's further options and its notices are filed under its name, so they follow the new
-        // name.
-        let extensions = policy.attributes.extensions(rule).clone();
-        policy
-            .attributes
-            .set_extensions(&rule.domain, &name, extensions);
+        // A rule's notices are filed under its name, so they follow the new name.
         for notice in &mut policy.notices {
             if notice.rule == rule.name {
                 notice.rule.clone_from(&name);
@@ -265,7 +260,7 @@ mod tests {
         );
         let policy = parse_limits("test", &text).unwrap();
         assert_eq!(
-            masked_rule(&policy.rules[0], Extensions::NONE),
+            masked_rule(&policy.rules[0]),
             "LoginAttemptsPerUser domain=d [token=*, id=***] rate=1r/s window=1s (limit 1) \
              mode=enforce match=request only_if(pwd=***) except_if(client=ann|*** or path=/a/***) \
              tiers(client: ann=2r/s ***=3r/s)"

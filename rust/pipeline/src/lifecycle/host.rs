@@ -116,7 +116,7 @@ impl<R: Rules> Catalog for R {
 
     #[inline]
     fn queue(&self, rule: RuleIdx) -> Option<Queue> {
-        Queue::of(self.table().extensions(rule))
+        self.table().queue(rule)
     }
 
     #[inline]
@@ -136,7 +136,7 @@ impl<R: Rules> Catalog for R {
     }
 
     fn undelayed(&self, rule: RuleIdx) -> Option<u32> {
-        self.table().extensions(rule).delay
+        self.table().delay(rule)
     }
 }
 

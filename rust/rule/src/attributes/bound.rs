@@ -152,6 +152,7 @@ impl BoundAttributes {
                     peer,
                     forwarded,
                     trusted_proxies,
+                    ipv4_prefix,
                     ipv6_prefix,
                 } => Origin::Client {
                     peer: scope.reference(peer.as_bytes(), names)?,
@@ -166,7 +167,7 @@ impl BoundAttributes {
                     prefixes: Prefixes {
                         // `Networks` holds this setting, since the released variant cannot gain a
                         // field.
-                        ipv4: trusted_proxies.ipv4_prefix,
+                        ipv4: *ipv4_prefix,
                         ipv6: *ipv6_prefix,
                     },
                 },

@@ -4,10 +4,6 @@
 //! `path`, and a policy can *derive* others from them: the client's address behind proxies, a part
 //! of a value, or the result of a table lookup. This module only holds and validates the
 //! declarations. `bound` resolves their names, and `resolve` computes their values for a request.
-//!
-//! [`Attributes`] also carries each rule's [`Extensions`], which are its newer options, from the
-//! policy to the rule table. They travel here because the released `Rule` and `Policy` cannot gain
-//! fields.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,10 +15,7 @@ use super::notation::Subject;
 use super::scope::Hidden;
 use crate::duration::shorten;
 use crate::error::{Place, RuleError};
-use crate::extensions::Extensions;
 use crate::limits::{MAX_DERIVED_ATTRIBUTES, MAX_LOOKUP_VALUES, MAX_NAME_BYTES, MAX_VALUE_BYTES};
-use crate::receiver::Receiver;
-use crate::rule::Rule;
 
 /// How an attribute is derived.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +28,8 @@ pub enum Derivation {
         forwarded: String,
         /// The proxies whose forwarded headers are trusted.
         trusted_proxies: Networks,
+        /// The prefix length that identifies one IPv4 client, 1 to 32.
+        ipv4_prefix: u8,
         /// The prefix length that identifies one IPv6 client, 1 to 128.
         ipv6_prefix: u8,
     },
@@ -213,18 +208,13 @@ impl Attribute {
     }
 }
 
-/// The derived attributes of a configuration, in its order, and its rules' [`Extensions`].
+/// The derived attributes of a configuration, in its order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Attributes {
     pub(super) derived: Arc<Vec<Attribute>>,
     /// If the attributes of several policies were joined, those that each domain (a namespace of
     /// rules) must not see. It is empty for a single policy.
     pub(super) hidden: Arc<Hidden>,
-    /// By domain and rule name.
-    pub(super) extensions: Arc<BTreeMap<(String, String), Extensions>>,
-    /// The server that the section `events` names. It is kept here because the released `Policy`
-    /// cannot gain a field.
-    pub(crate) receiver: Option<Arc<Receiver>>,
 }
 
 impl Attributes {
@@ -269,39 +259,14 @@ impl Attributes {
             Ok(Attributes {
                 derived: Arc::new(list),
                 hidden: Arc::default(),
-                extensions: Arc::default(),
-                receiver: None,
             })
         } else {
             Err(errors)
         }
     }
 
-    /// The options of `rule` that are stored outside [`Rule`].
-    pub fn extensions(&self, rule: &Rule) -> &Extensions {
-        let name = (rule.domain.clone(), rule.name.clone());
-        self.extensions.get(&name).unwrap_or(Extensions::NONE)
-    }
-
-    /// Sets the [`Extensions`] of the rule `name`.
-    pub fn set_extensions(&mut self, domain: &str, name: &str, extensions: Extensions) {
-        let all = Arc::make_mut(&mut self.extensions);
-        let name = (domain.into(), name.into());
-        if extensions == *Extensions::NONE {
-            all.remove(&name);
-        } else {
-            all.insert(name, extensions);
-        }
-    }
-
-    /// Adds the rule options that `other` holds.
-    pub fn add_extensions(&mut self, other: &Attributes) {
-        Arc::make_mut(&mut self.extensions).extend(BTreeMap::clone(&other.extensions));
-    }
-
     /// Combines the attributes of two files. Identical declarations are merged, and two different
-    /// ones of the same name are an error. If both files name a receiver of events, that of `self`
-    /// is kept.
+    /// ones of the same name are an error.
     ///
     /// # Errors
     /// As for [`Attributes::new`], with indexes into the combined list.
@@ -313,11 +278,7 @@ impl Attributes {
                 list.push(attribute.clone());
             }
         }
-        let mut merged = Attributes::new(list)?;
-        merged.add_extensions(self);
-        merged.add_extensions(other);
-        merged.receiver = self.receiver.clone().or_else(|| other.receiver.clone());
-        Ok(merged)
+        Attributes::new(list)
     }
 
     /// The attributes in the order of the configuration.
@@ -325,7 +286,7 @@ impl Attributes {
         self.derived.iter()
     }
 
-    /// Whether there are no derived attributes. Extensions are not counted.
+    /// Whether there are no derived attributes.
     pub fn is_empty(&self) -> bool {
         self.derived.is_empty()
     }

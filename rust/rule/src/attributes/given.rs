@@ -75,9 +75,7 @@ pub fn rival_client_addresses(table: &RuleTable) -> Option<(&str, &str)> {
                 return None;
             };
             // A prefix does not change which address is found, so it is left out of the comparison.
-            let mut proxies = trusted_proxies.clone();
-            proxies.ipv4_prefix = 0;
-            Some((&*attribute.name, (peer, forwarded, proxies)))
+            Some((&*attribute.name, (peer, forwarded, trusted_proxies)))
         });
     let (first, inputs) = all.next()?;
     let (other, _) = all.find(|(name, rival)| *name != first && *rival != inputs)?;

@@ -103,11 +103,6 @@ pub fn join(parts: &[Part<'_>]) -> Result<Attributes, RuleError> {
     Ok(Attributes {
         derived: Arc::new(derived),
         hidden: Arc::new(hidden),
-        extensions: Arc::default(),
-        // The server that events are sent to. The first part that names one decides.
-        receiver: parts
-            .iter()
-            .find_map(|part| part.attributes.receiver.clone()),
     })
 }
 

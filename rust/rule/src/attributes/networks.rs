@@ -14,7 +14,7 @@ use super::presets::{PRESETS, preset};
 use crate::duration::shorten;
 use crate::error::RuleError;
 use crate::limits::MAX_NETWORKS;
-use crate::network::{Network, Prefixes};
+use crate::network::Network;
 use crate::scalar::nearest;
 
 const HINT: &str = "an address (192.0.2.1, 2001:db8::1), a network (10.0.0.0/8) or preset:NAME";
@@ -34,10 +34,6 @@ pub struct Networks {
     entries: Arc<[String]>,
     v4: Ranges<u32>,
     v6: Ranges<u128>,
-    /// The `ipv4_prefix` of the `client_address` that trusts these networks: how many leading bits
-    /// of an IPv4 address identify one client. It has no effect on the set. It is kept here because
-    /// the released variant `Derivation::ClientAddress` cannot gain a field.
-    pub(crate) ipv4_prefix: u8,
 }
 
 impl Networks {
@@ -85,7 +81,6 @@ impl Networks {
             entries: entries.iter().map(|e| e.as_ref().to_owned()).collect(),
             v4: Ranges::new(v4),
             v6: Ranges::new(v6),
-            ipv4_prefix: Prefixes::WHOLE.ipv4,
         })
     }
 

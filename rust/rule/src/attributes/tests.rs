@@ -22,6 +22,7 @@ fn client_ip(name: &str, trusted: &[&str], ipv6_prefix: u8) -> Attribute {
             peer: "peer".to_owned(),
             forwarded: "forwarded".to_owned(),
             trusted_proxies: Networks::parse("trusted_proxies", trusted).unwrap(),
+            ipv4_prefix: 32,
             ipv6_prefix,
         },
     )

@@ -111,15 +111,12 @@ fn read_client_address(mut map: MapReader<'_, '_>, problems: &Problems) -> Optio
     let prefix = prefix.and_then(|prefix| u8::try_from(prefix).ok());
     let ipv4_prefix = map.u64_in("ipv4_prefix", 1..=u64::from(Prefixes::WHOLE.ipv4));
     map.finish();
-    let mut trusted_proxies = trusted?;
-    // The released variant cannot gain a field, so the set of proxies carries this setting.
-    if let Some(ipv4_prefix) = ipv4_prefix {
-        trusted_proxies.ipv4_prefix = ipv4_prefix.try_into().ok()?;
-    }
+    let ipv4_prefix = ipv4_prefix.and_then(|prefix| u8::try_from(prefix).ok());
     Some(Derivation::ClientAddress {
         peer,
         forwarded,
-        trusted_proxies,
+        trusted_proxies: trusted?,
+        ipv4_prefix: ipv4_prefix.unwrap_or(Prefixes::WHOLE.ipv4),
         ipv6_prefix: prefix.unwrap_or(WHOLE_IPV6),
     })
 }
@@ -207,6 +204,7 @@ pub fn attributes_to_yaml(attributes: &Attributes) -> String {
                 peer,
                 forwarded,
                 trusted_proxies,
+                ipv4_prefix,
                 ipv6_prefix,
             } => {
                 let _ = writeln!(out, "    client_address:");
@@ -218,8 +216,8 @@ pub fn attributes_to_yaml(attributes: &Attributes) -> String {
                 let entries = trusted_proxies.entries().iter();
                 let entries: Vec<String> = entries.map(|entry| scalar(entry)).collect();
                 let _ = writeln!(out, "      trusted_proxies: [{}]", entries.join(", "));
-                if trusted_proxies.ipv4_prefix != Prefixes::WHOLE.ipv4 {
-                    let _ = writeln!(out, "      ipv4_prefix: {}", trusted_proxies.ipv4_prefix);
+                if *ipv4_prefix != Prefixes::WHOLE.ipv4 {
+                    let _ = writeln!(out, "      ipv4_prefix: {ipv4_prefix}");
                 }
                 if *ipv6_prefix != WHOLE_IPV6 {
                     let _ = writeln!(out, "      ipv6_prefix: {ipv6_prefix}");

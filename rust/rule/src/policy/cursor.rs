@@ -16,7 +16,8 @@ pub(crate) struct Cursor<'d, 'p> {
     pub(super) node: &'d Node,
     pub(super) path: String,
     pub(super) problems: &'p Problems,
-    /// Whether other structs read keys of this mapping too, so that unknown keys are not yet errors.
+    /// Whether other structs read keys of this mapping too, so that unknown keys are not yet
+    /// errors.
     pub(super) is_shared: bool,
 }
 

@@ -9,7 +9,6 @@ use super::Policy;
 use super::attributes::attributes_to_yaml;
 use super::flags::FlagSpec;
 use super::print::{ITEM, scalar};
-use crate::attributes::Attributes;
 use crate::options::OPTIONS;
 use crate::receiver::Receiver;
 use crate::rule::Rule;
@@ -17,26 +16,20 @@ use crate::rule::Rule;
 /// Prints a whole policy file.
 pub fn policy_to_yaml(policy: &Policy) -> String {
     let mut out = attributes_to_yaml(&policy.attributes);
-    out.extend(Receiver::of(&policy.attributes).map(Receiver::to_yaml));
-    out + &flags_to_yaml(&policy.flags) + &limits(&policy.rules, &policy.attributes)
+    out.extend(policy.receiver.as_ref().map(Receiver::to_yaml));
+    out + &flags_to_yaml(&policy.flags) + &to_yaml(&policy.rules)
 }
 
 /// Prints the `limits:` section. Invalid UTF-8 in a value is replaced, since YAML cannot hold it.
-/// Only [`policy_to_yaml`] includes [`crate::Extensions`].
 pub fn to_yaml(rules: &[Rule]) -> String {
-    limits(rules, &Attributes::default())
-}
-
-fn limits(rules: &[Rule], attributes: &Attributes) -> String {
     if rules.is_empty() {
         return "limits: []\n".to_owned();
     }
     let mut out = String::from("limits:\n");
     for rule in rules {
         let _ = writeln!(out, "- name: {}", scalar(&rule.name));
-        let extensions = attributes.extensions(rule);
         for option in OPTIONS {
-            if let Some(value) = option.unless_default(rule, extensions) {
+            if let Some(value) = option.unless_default(rule) {
                 let space = if value.starts_with(ITEM) { "" } else { " " };
                 let _ = writeln!(out, "  {}:{space}{value}", option.key);
             }

@@ -14,7 +14,6 @@
 
 use crate::attributes::Attributes;
 use crate::error::{Notice, NoticeKind, RuleError};
-use crate::extensions::Extensions;
 use crate::limits::MAX_RULES;
 use crate::options::{Draft, Input, OPTIONS};
 use crate::precedence::never_match;
@@ -54,13 +53,14 @@ use yaml::{Node, Pos};
 /// The contents of a policy file, in the order written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// The derived attributes. They also carry the rules' [`crate::Extensions`] and the receiver of
-    /// events, because this released type cannot gain a field.
+    /// The derived attributes.
     pub attributes: Attributes,
     /// The rules.
     pub rules: Vec<Rule>,
     /// The declared flags.
     pub flags: Vec<FlagSpec>,
+    /// The server that the section `events` names.
+    pub receiver: Option<Receiver>,
     /// Warnings and notes for the operator.
     pub notices: Vec<Notice>,
 }
@@ -110,10 +110,8 @@ pub fn parse_file(file_name: &str, text: &str) -> Result<Policy, Vec<PolicyError
 /// result is meaningful only if there are none.
 pub fn read_limits(map: &mut MapReader<'_, '_>, problems: &Problems) -> Policy {
     // Attributes and flags come first, because rules refer to them.
-    let mut attributes = attributes::read_attributes(map, problems);
-    if let Some(receiver) = Receiver::read(map, problems) {
-        receiver.add_to(&mut attributes);
-    }
+    let attributes = attributes::read_attributes(map, problems);
+    let receiver = Receiver::read(map, problems);
     let flags = flags::read_flags(map, problems);
     let path = map.path_of("limits");
     let items = map.list("limits").unwrap_or_default();
@@ -130,10 +128,9 @@ pub fn read_limits(map: &mut MapReader<'_, '_>, problems: &Problems) -> Policy {
     let mut notices = crate::lookalikes::of_attributes(&attributes);
     for (index, item) in items.iter().enumerate() {
         let path = format!("{path}[{index}]");
-        if let Some((rule, extensions, rule_notices)) = read_rule(item, &path, &flags, problems) {
+        if let Some((rule, rule_notices)) = read_rule(item, &path, &flags, problems) {
             // A cost can take its weights from a lookup, which must exist and hold numbers.
-            price::check_weights(item, &path, &extensions, &attributes, problems);
-            attributes.set_extensions(&rule.domain, &rule.name, extensions);
+            price::check_weights(item, &path, &rule, &attributes, problems);
             rules.push(rule);
             notices.extend(rule_notices);
         }
@@ -155,6 +152,7 @@ pub fn read_limits(map: &mut MapReader<'_, '_>, problems: &Problems) -> Policy {
         attributes,
         rules,
         flags,
+        receiver,
         notices,
     }
 }
@@ -171,9 +169,8 @@ fn build(draft: &Draft, node: &Node) -> Result<(Rule, Vec<Notice>), Vec<RuleErro
         Some(_) => "queue_fair_by",
         None => "queue",
     };
-    queue::check_fair_by(&rule, &draft.extensions, setting).map_err(|error| vec![error])?;
-    if let Some((kind, price::Price::Fixed(hits))) =
-        price::Price::on_arrival(&rule, &draft.extensions)
+    queue::check_fair_by(&rule, setting).map_err(|error| vec![error])?;
+    if let Some((kind, price::Price::Fixed(hits))) = price::Price::on_arrival(&rule)
         && let Some(why) = crate::amounts::warning(&rule, kind.key(), *hits)
     {
         let setting = kind.key();
@@ -192,7 +189,7 @@ fn read_rule(
     path: &str,
     flags: &[FlagSpec],
     problems: &Problems,
-) -> Option<(Rule, Extensions, Vec<Notice>)> {
+) -> Option<(Rule, Vec<Notice>)> {
     let mut map = MapReader::new(node, path, problems)?;
     let mut draft = Draft::default();
     draft.spec.name = map.text("name").unwrap_or_default().to_owned();
@@ -206,7 +203,7 @@ fn read_rule(
                 .node("queue")
                 .is_some_and(|node| node.as_map().is_some())
         {
-            read_queue(&mut map, &mut draft.extensions);
+            read_queue(&mut map, &mut draft.spec);
         } else if option.key == "notify" {
             let shares = map.texts("notify").unwrap_or_default();
             if !shares.is_empty() {
@@ -216,7 +213,7 @@ fn read_rule(
             draft.set(option, text);
         }
     }
-    price::read(&mut map, &mut draft.extensions);
+    price::read(&mut map, &mut draft.spec);
     draft.spec = RuleSpec {
         place: Some(problems.place(node.pos)),
         descriptors: read_descriptors(&mut map, problems),
@@ -251,10 +248,10 @@ fn read_rule(
             notice.place = Some(problems.place(position_of(node, value).unwrap_or(node.pos)));
         }
     }
-    if draft.extensions.ban_seconds.is_some() && shared_ban::has_shared_counter(&rule) {
+    if rule.ban_seconds.is_some() && shared_ban::has_shared_counter(&rule) {
         notices.push(shared_ban::notice(&rule));
     }
-    Some((rule, draft.extensions, notices))
+    Some((rule, notices))
 }
 
 /// Reports a rule's error at the most precise position: the text that it quotes, or else its

@@ -168,8 +168,8 @@ impl<'d, 'p> MapReader<'d, 'p> {
         self.cursor.follow(key).report(message);
     }
 
-    /// Reads the keys that the struct `T` has, and leaves the others for later calls. Returns `None`
-    /// after reporting an error.
+    /// Reads the keys that the struct `T` has, and leaves the others for later calls. Returns
+    /// `None` after reporting an error.
     pub fn fields<T: Deserialize<'d>>(&mut self) -> Option<T> {
         self.known.extend(keys_of::<T>());
         let shared = Cursor {

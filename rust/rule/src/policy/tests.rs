@@ -52,7 +52,7 @@ fn a_policy_file_is_read_whole() {
         panic!()
     };
     assert_eq!(first.mode, Mode::DryRun);
-    assert_eq!(first.error_budget_ppm, 5_000);
+    assert_eq!(first.error_budget_ppm(), 5_000);
     assert_eq!(first.cardinality, Some(100_000));
     assert_eq!(first.algorithm.buckets(), 60);
     assert_eq!(first.place, Some(Place::new("p.yaml", 3, 5)));

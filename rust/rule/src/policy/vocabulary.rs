@@ -15,11 +15,10 @@ use crate::attributes::{Glob, Networks};
 use crate::condition::{Alternative, Clause, Test};
 use crate::denial::Denial;
 use crate::duration::shorten;
-use crate::extensions::Extensions;
 use crate::log_line::LogLine;
 use crate::queue::{parse_fair_by, parse_size, parse_timeout};
 use crate::rule::Fallback;
-use crate::spec::TiersSpec;
+use crate::spec::{RuleSpec, TiersSpec};
 use crate::tier::ChargeAfter;
 
 /// Reads `only_if` or `except_if`: a list of mappings from attribute to test.
@@ -238,35 +237,35 @@ pub(super) fn read_charge(
 }
 
 /// Reads `queue: {size: N, timeout: TIME, fair_by: ATTRIBUTE}`.
-pub(super) fn read_queue(map: &mut MapReader<'_, '_>, extensions: &mut Extensions) {
+pub(super) fn read_queue(map: &mut MapReader<'_, '_>, spec: &mut RuleSpec) {
     let Some(mut queue) = map.map("queue") else {
         return;
     };
     // A size that is missing or invalid counts as 0, so that it is reported only once.
-    extensions.queue_size = Some(0);
+    spec.queue_size = Some(0);
     if let Some(text) = queue.required_text("size") {
         match parse_size(text) {
-            Ok(size) => extensions.queue_size = Some(size),
+            Ok(size) => spec.queue_size = Some(size),
             Err(error) => queue.problem("size", error.to_string()),
         }
     }
     match queue.text("timeout").map(parse_timeout).transpose() {
-        Ok(timeout_ns) => extensions.queue_timeout_ns = timeout_ns,
+        Ok(timeout_ns) => spec.queue_timeout_ns = timeout_ns,
         Err(error) => queue.problem("timeout", error.to_string()),
     }
     match queue.text("fair_by").map(parse_fair_by).transpose() {
-        Ok(name) => extensions.queue_fair_by = name,
+        Ok(name) => spec.queue_fair_by = name,
         Err(error) => queue.problem("fair_by", error.to_string()),
     }
     queue.finish();
     // The rule can also give these two settings as keys of its own, beside `queue`.
-    if extensions.queue_fair_by.is_some() && map.has("queue_fair_by") {
+    if spec.queue_fair_by.is_some() && map.has("queue_fair_by") {
         map.problem(
             "queue_fair_by",
             "the queue has fair_by; keep one of the two",
         );
     }
-    if extensions.queue_timeout_ns.is_some() && map.has("queue_timeout") {
+    if spec.queue_timeout_ns.is_some() && map.has("queue_timeout") {
         map.problem(
             "queue_timeout",
             "the queue has a timeout; keep one of the two",

@@ -9,11 +9,12 @@
 //! An *attribute* is a named value of a request. A *lookup* is an attribute that maps another
 //! attribute through a table, such as a model to its price.
 
-use super::{Factor, Kind, Price, Prices, Term, Weight, all};
+use super::{Factor, Kind, Price, Term, Weight, all};
 use crate::attributes::{Attributes, Derivation};
-use crate::extensions::Extensions;
 use crate::policy::yaml::{Node, nearest};
 use crate::policy::{MapReader, Problems};
+use crate::rule::Rule;
+use crate::spec::RuleSpec;
 
 const TERMS_MAX: usize = 16;
 const FORMS: &str = "write a whole number in digits, an attribute, or attributes with their \
@@ -83,14 +84,12 @@ fn read_one(map: &mut MapReader<'_, '_>, kind: Kind) -> Option<Price> {
     }
 }
 
-/// Reads both prices into `extensions`. An estimate implies `reserve`, so `reserve` must have been
+/// Reads both prices into `spec`. An estimate implies `reserve`, so `reserve` must have been
 /// read already.
-pub(crate) fn read(map: &mut MapReader<'_, '_>, extensions: &mut Extensions) {
-    let prices = Prices {
-        estimate: read_one(map, Kind::Estimate),
-        cost: read_one(map, Kind::Cost),
-    };
-    if prices.estimate.is_some() && !extensions.reserve {
+pub(crate) fn read(map: &mut MapReader<'_, '_>, spec: &mut RuleSpec) {
+    spec.estimate = read_one(map, Kind::Estimate);
+    spec.cost = read_one(map, Kind::Cost);
+    if spec.estimate.is_some() && !spec.reserve {
         // `reserve` is off although it is written, so the rule says `reserve: false`.
         if map.has("reserve") {
             map.problem(
@@ -98,10 +97,7 @@ pub(crate) fn read(map: &mut MapReader<'_, '_>, extensions: &mut Extensions) {
                 "an estimate is reserved; remove it, or reserve: false",
             );
         }
-        extensions.reserve = true;
-    }
-    if prices != Prices::default() {
-        extensions.prices = Some(Box::new(prices));
+        spec.reserve = true;
     }
 }
 
@@ -133,11 +129,11 @@ fn check_lookup(name: &str, attributes: &Attributes) -> Result<(), String> {
 pub(crate) fn check_weights(
     node: &Node,
     path: &str,
-    extensions: &Extensions,
+    rule: &Rule,
     attributes: &Attributes,
     problems: &Problems,
 ) {
-    for (kind, price) in all(extensions) {
+    for (kind, price) in all(rule) {
         for name in price.terms().iter().filter_map(Term::lookup) {
             if let Err(why) = check_lookup(name, attributes) {
                 let key = kind.key();

@@ -20,7 +20,6 @@ use super::tree::{Branch, BranchValue, Domain, Limit, Options};
 use crate::control::limiter_name;
 use crate::duration::escape_controls;
 use crate::error::{Notice, NoticeKind};
-use crate::extensions::Extensions;
 use crate::limits::MAX_NAME_BYTES;
 use crate::overdraft::Overdraft;
 use crate::policy::Policy;
@@ -69,12 +68,7 @@ pub(super) fn domain(
     policy: &mut Policy,
     errors: &mut Vec<PolicyError>,
 ) {
-    let Policy {
-        rules,
-        notices,
-        attributes,
-        ..
-    } = policy;
+    let Policy { rules, notices, .. } = policy;
     let mut items = Vec::new();
     collect(&domain.branches, &mut Vec::new(), &mut items);
     let names = Names::new(&items);
@@ -93,16 +87,18 @@ pub(super) fn domain(
             .collect()
     };
     for item in wanted {
-        let spec = match item {
+        let mut spec = match item {
             Some(item) => spec(domain, item, options, &names, &mut taken, notices),
             None => placeholder(domain),
         };
         let branch = item.map(Item::branch);
+        // The service records a cost even if it crosses the limit.
+        spec.overdraft = Overdraft::Reference;
+        spec.metadata = branch.and_then(|branch| branch.metadata.clone());
+        spec.reference = Some(reference_option(item, options));
         match spec.build_all() {
-            Ok((rule, mut rule_notices)) => {
-                drop_native_notices(&mut rule_notices);
+            Ok((rule, rule_notices)) => {
                 notices.extend(rule_notices);
-                attributes.set_extensions(&rule.domain, &rule.name, extensions(item, options));
                 built.push(rule);
             }
             Err(found) => errors.extend(found.into_iter().map(|error| PolicyError {
@@ -143,8 +139,8 @@ fn placeholder(domain: &Domain) -> RuleSpec {
     }
 }
 
-/// The options that record what the service would do at a descriptor, or at the placeholder.
-fn extensions(item: Option<&Item<'_>>, options: Options) -> Extensions {
+/// The option that records what the service would do at a descriptor, or at the placeholder.
+fn reference_option(item: Option<&Item<'_>>, options: Options) -> Entry {
     let mut entry = Entry {
         no_limit: true,
         global_shadow: options.shadow_mode,
@@ -164,13 +160,7 @@ fn extensions(item: Option<&Item<'_>>, options: Options) -> Extensions {
             entry.named = limit.name.is_some();
         }
     }
-    Extensions {
-        // The service records a cost even if it crosses the limit.
-        overdraft: Overdraft::Reference,
-        metadata: item.and_then(|item| item.branch().metadata.clone()),
-        reference: Some(entry),
-        ..Extensions::default()
-    }
+    entry
 }
 
 /// Shortens a path that is too long for a name, keeping it distinct.

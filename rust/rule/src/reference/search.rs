@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 
 use arrayvec::ArrayVec;
 
-use crate::extensions::Extensions;
 use crate::identity::CounterIdentity;
 use crate::key::{Key, KeyHasher};
 use crate::limits::MAX_DESCRIPTOR_ENTRIES;
@@ -133,12 +132,12 @@ fn first_match(group: &[Wildcard], text: Joined<'_>) -> Option<usize> {
 
 impl Forest {
     /// Indexes the enabled rules that have the `reference` option; `None` if there are none.
-    pub(crate) fn new(rules: &[Rule], extensions: &[Extensions]) -> Option<Self> {
+    pub(crate) fn new(rules: &[Rule]) -> Option<Self> {
         let mut nodes = vec![Node::default()];
         // The number of each node so far, by its parent and its name.
         let mut known = BTreeMap::new();
-        for ((rule, extensions), index) in rules.iter().zip(extensions).zip(0..=RuleIdx::MAX) {
-            let Some(entry) = extensions.reference else {
+        for (rule, index) in rules.iter().zip(0..=RuleIdx::MAX) {
+            let Some(entry) = rule.reference else {
                 continue;
             };
             if rule.mode == Mode::Disabled {

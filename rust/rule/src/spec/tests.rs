@@ -213,7 +213,7 @@ fn unknown_keywords_are_rejected_with_a_suggestion() {
 
 #[test]
 fn shares_need_a_window_and_strict_ones_a_number_of_members_and_hits_for_each() {
-    assert_eq!(build("rate=1r/s pace=paced").0.pace, Pace::Paced);
+    assert_eq!(build("rate=1r/s pace=exact").0.pace, Pace::Exact);
     let strict = build("rate=16r/s pace=strict members=4").0;
     assert_eq!(
         strict.pace,
@@ -238,15 +238,13 @@ fn shares_need_a_window_and_strict_ones_a_number_of_members_and_hits_for_each() 
         ("pace=strict members=0", "1 to"),
         ("pace=strict members=two", "digits"),
         ("window=1d pace=strict members=70000", "1 to 65535"),
-        ("pace=paced members=2", "only pace=strict"),
+        ("pace=exact members=2", "only pace=strict"),
         ("members=2", "only pace=strict"),
     ] {
         assert_eq!(refuses(&format!("rate=15r/s {words}"), why), "members");
     }
-    for pace in ["paced", "strict members=2"] {
-        let words = format!("rate=99r/s burst=99 pace={pace}");
-        assert_eq!(refuses(&words, "no window"), "pace");
-    }
+    let words = "rate=99r/s burst=99 pace=strict members=2";
+    assert_eq!(refuses(words, "no window"), "pace");
 }
 
 #[test]
@@ -278,7 +276,7 @@ fn numbers_beyond_their_range_are_refused_not_truncated() {
         assert_eq!(
             build(&format!("rate=1r/s error_budget={text}"))
                 .0
-                .error_budget_ppm,
+                .error_budget_ppm(),
             ppm,
             "{text}"
         );

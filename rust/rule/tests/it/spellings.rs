@@ -3,16 +3,14 @@
 use gabion_rule::options::differences;
 use gabion_rule::policy::{Policy, parse_file, parse_limits, policy_to_yaml};
 use gabion_rule::reference::{self, Options, SourceFile};
-use gabion_rule::{
-    Algorithm, Extensions, Overdraft, Rule, RuleTable, parse_duration_ns, parse_size_bytes,
-};
+use gabion_rule::{Algorithm, Overdraft, Rule, RuleTable, parse_duration_ns, parse_size_bytes};
 
 fn policy(settings: &str) -> String {
     format!("limits:\n- {{name: a, domain: d, descriptors: [{{key: k}}], {settings}}}\n")
 }
 
 /// Checks that a rule loads again from its printed form.
-fn round_trip(policy: &Policy) -> (Rule, Extensions) {
+fn round_trip(policy: &Policy) -> Rule {
     let (printed, rule) = (policy_to_yaml(policy), &policy.rules[0]);
     let mut again = parse_limits("p.yaml", &printed).expect(&printed);
     again.rules[0].place.clone_from(&rule.place);
@@ -20,7 +18,7 @@ fn round_trip(policy: &Policy) -> (Rule, Extensions) {
         (&again.rules[0], &again.attributes),
         (rule, &policy.attributes)
     );
-    (rule.clone(), policy.attributes.extensions(rule).clone())
+    rule.clone()
 }
 
 fn load(settings: &str) -> Policy {
@@ -28,7 +26,7 @@ fn load(settings: &str) -> Policy {
 }
 
 fn rule(settings: &str) -> Rule {
-    round_trip(&load(settings)).0
+    round_trip(&load(settings))
 }
 
 fn fingerprint(policy: Policy) -> u64 {
@@ -178,16 +176,16 @@ fn an_explicit_default_error_budget_is_not_overridden() {
         ("error_budget: 1%", 10_000),
         ("error_budget: 2%", 20_000),
     ] {
-        let (mut rule, extensions) = round_trip(&load(&format!("rate: 9/s, {budget}")));
-        extensions.inherit_error_budget(&mut rule, 500);
-        assert_eq!(rule.error_budget_ppm, ppm);
+        let mut rule = round_trip(&load(&format!("rate: 9/s, {budget}")));
+        rule.inherit_error_budget(500);
+        assert_eq!(rule.error_budget_ppm(), ppm);
     }
 }
 
 #[test]
 fn a_diff_names_only_the_option_that_changed() {
     for (base, added, expected) in [
-        ("", "pace: paced", "pace fast -> paced"),
+        ("", "pace: exact", "pace fast -> exact"),
         ("", "overdraft: on", "overdraft false -> true"),
         ("burst: 5,", "delay: 0", "delay none -> 0"),
         ("", "raw_body: wait", "raw_body none -> wait"),
@@ -198,12 +196,27 @@ fn a_diff_names_only_the_option_that_changed() {
         ),
     ] {
         let [old, new] = ["", added].map(|s| round_trip(&load(&format!("rate: 9/s, {base} {s}"))));
-        let diff = differences((&old.0, &old.1), (&new.0, &new.1)).into_iter();
+        let diff = differences(&old, &new).into_iter();
         let diff: Vec<_> = diff
             .map(|(key, a, b)| format!("{key} {a} -> {b}"))
             .collect();
         assert_eq!(diff, [expected]);
     }
+}
+
+#[test]
+fn exact_has_the_counters_and_the_digest_of_fast() {
+    let fast = load("rate: 9/m");
+    let exact = load("rate: 9/m, pace: exact");
+    assert_eq!(exact.rules[0].identity(), fast.rules[0].identity());
+    assert_eq!(fingerprint(exact), fingerprint(fast));
+}
+
+#[test]
+fn paced_is_an_unknown_pace() {
+    let error = error("rate: 9/m, pace: paced");
+    let expected = "limits[0].pace: paced is not one of: fast, exact, strict";
+    assert!(error.ends_with(expected), "{error}");
 }
 
 #[test]
@@ -218,19 +231,19 @@ fn overdraft_works_with_every_algorithm_and_keeps_the_counters() {
     for limit in ["rate: 9/m", "rate: 9/m, bucket: 1s", "rate: 9/m, burst: 3"] {
         let (off, on) = (load(limit), load(&format!("{limit}, overdraft: true")));
         assert_eq!(load(&format!("{limit}, overdraft: off")), off);
-        let (rule, extensions) = round_trip(&on);
+        let rule = round_trip(&on);
+        let plain = &off.rules[0];
         assert_eq!(
-            (&rule, extensions.overdraft),
-            (&off.rules[0], Overdraft::On)
+            rule,
+            Rule {
+                overdraft: Overdraft::On,
+                ..plain.clone()
+            }
         );
-        assert_eq!(extensions.describe(&rule), format!("{rule} overdraft"));
+        assert_eq!(rule.describe(), format!("{plain} overdraft"));
         assert_ne!(fingerprint(on), fingerprint(off));
     }
-    for bad in [
-        "maybe",
-        "true, pace: paced",
-        "true, pace: strict, members: 2",
-    ] {
+    for bad in ["maybe", "true, pace: strict, members: 2"] {
         let error = error(&format!("rate: 9/m, overdraft: {bad}"));
         assert!(error.contains("limits[0].overdraft: "), "{error}");
     }
@@ -244,7 +257,7 @@ fn reference_rules_are_marked_and_keep_their_digest() {
         bytes: format!("\u{feff}{text}\n---\n").into(),
     };
     let read = reference::read(&[file], Options::default()).unwrap();
-    assert_eq!(round_trip(&read).1.overdraft, Overdraft::Reference);
+    assert_eq!(round_trip(&read).overdraft, Overdraft::Reference);
     assert_eq!(
         fingerprint(read),
         fingerprint(load("rate: 9/d, limiter: k, match: path"))

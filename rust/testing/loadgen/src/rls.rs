@@ -34,7 +34,7 @@ pub struct UInt64Value {
     pub value: u64,
 }
 
-/// `envoy.extensions.common.ratelimit.v3.RateLimitDescriptor`, without the override.
+/// `envoy.rule.common.ratelimit.v3.RateLimitDescriptor`, without the override.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Descriptor {
     /// Entries in order.

@@ -30,12 +30,6 @@ pub struct SimRule {
     pub pace: Pace,
 }
 
-/// Stands for `pace: exact`, which [`Pace`] has no variant for. No strict rule has zero members.
-pub(crate) const EXACT: Pace = Pace::Strict {
-    members: 0,
-    place: None,
-};
-
 fn is_fast(pace: &Pace) -> bool {
     *pace == Pace::Fast
 }
@@ -58,15 +52,14 @@ impl SimRule {
     /// The same rule with `pace: exact`.
     pub fn exact(self) -> Self {
         SimRule {
-            pace: EXACT,
+            pace: Pace::Exact,
             ..self
         }
     }
 
-    /// Whether its requests ask the key's owner. Those of `paced` do not: they keep to shares, as
-    /// in the library's synchronous check.
+    /// Whether its requests ask the key's owner.
     pub fn is_exact(&self) -> bool {
-        self.pace == EXACT
+        self.pace == Pace::Exact
     }
 
     /// The pace of a decision without an owner.

@@ -39,14 +39,11 @@ pub(crate) mod pace {
     use gabion_rule::Pace;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    use crate::config::EXACT;
-
     #[derive(Serialize, Deserialize)]
     #[serde(rename_all = "snake_case", deny_unknown_fields)]
     enum Form {
         Fast,
         Exact,
-        Paced,
         Strict {
             members: u32,
             #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -57,8 +54,7 @@ pub(crate) mod pace {
     pub(crate) fn serialize<S: Serializer>(pace: &Pace, to: S) -> Result<S::Ok, S::Error> {
         let form = match *pace {
             Pace::Fast => Form::Fast,
-            EXACT => Form::Exact,
-            Pace::Paced => Form::Paced,
+            Pace::Exact => Form::Exact,
             Pace::Strict { members, place } => Form::Strict { members, place },
         };
         form.serialize(to)
@@ -67,8 +63,7 @@ pub(crate) mod pace {
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Pace, D::Error> {
         Ok(match Form::deserialize(from)? {
             Form::Fast => Pace::Fast,
-            Form::Exact => EXACT,
-            Form::Paced => Pace::Paced,
+            Form::Exact => Pace::Exact,
             Form::Strict { members, place } => Pace::Strict { members, place },
         })
     }

@@ -8,7 +8,7 @@
 //!
 //! - `algorithm`: `window` (`limit`, `window_ns`, `bucket_ns`, `sliding`) or `token_bucket`
 //!   (`hits`, `per_ns`, `burst`, `epoch_ns`).
-//! - `pace`: `"fast"`, `"exact"`, `"paced"` or `strict` (`members`).
+//! - `pace`: `"fast"`, `"exact"` or `strict` (`members`).
 //! - `calm`, and the fault `network`: `delay_min_ns`, `delay_max_ns`, `loss_ppm`, `duplicate_ppm`,
 //!   `late_ppm`, `late_max_ns`, `replay_ppm`, `corrupt_ppm`, `truncate_ppm`.
 //! - `links`: `from`, `to` and a `delay` of `constant` (`ns`), `uniform` (`min_ns`, `max_ns`) or

@@ -338,7 +338,7 @@ pub fn world(seed: u64, plant: Plant) -> WorldConfig {
     config
 }
 
-/// Makes some rules paced or strict.
+/// Makes some rules strict.
 fn paces(config: &mut WorldConfig, rng: &mut Rng) {
     let members = u32::try_from(config.members).unwrap_or(1);
     for rule in &mut config.rules {
@@ -350,7 +350,6 @@ fn paces(config: &mut WorldConfig, rng: &mut Rng) {
                 members,
                 place: None,
             },
-            1 if window => Pace::Paced,
             _ => Pace::Fast,
         };
     }
@@ -522,7 +521,6 @@ mod tests {
             "moves: true",
             "Raise",
             "Members(",
-            "pace: Paced",
             "pace: Strict",
             "Set {",
             "Apart",

@@ -8,8 +8,8 @@ use gabion_rule::options::{Draft, directive_options};
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::policy::{PolicyError, parse_limits};
 use gabion_rule::{
-    Algorithm, DescriptorSpec, DurationText, Extensions, Mode, Notice, Overdraft, Pace, Rule,
-    RuleError, RuleSpec, Sliding,
+    Algorithm, DescriptorSpec, DurationText, Mode, Notice, Overdraft, Pace, Rule, RuleError,
+    RuleSpec, Sliding,
 };
 use gabion_sim::config::{SimRule, WorldConfig};
 use gabion_sim::scenario::{ScenarioError, validate};
@@ -44,7 +44,7 @@ pub struct RuleInfo {
     pub window_ns: u64,
     /// The length of an epoch.
     pub epoch_ns: u64,
-    /// `fast`, `exact`, `paced` or `strict`.
+    /// `fast`, `exact` or `strict`.
     pub pace: &'static str,
     /// Error budget, parts per million.
     pub error_budget_ppm: u32,
@@ -91,19 +91,12 @@ pub fn read(text: &str, members: usize) -> Result<Vec<Understood>, Vec<RuleFault
         policy
             .rules
             .iter()
-            .map(|rule| {
-                (
-                    rule.clone(),
-                    policy.attributes.extensions(rule).clone(),
-                    of(rule),
-                )
-            })
+            .map(|rule| (rule.clone(), of(rule)))
             .collect()
     } else {
         read_lines(text, members)?
     };
-    let is_metered =
-        |(rule, more, _): &&Built| more.reserve || rule.is_concurrency() || rule.unit() > 1;
+    let is_metered = |(rule, _): &&Built| rule.reserve || rule.is_concurrency() || rule.unit() > 1;
     if let Some((Rule { name, .. }, ..)) = read.iter().find(is_metered) {
         let why = "concurrency, reserve and limits beyond 32 bits are not simulated here";
         return Err(vec![error_in_text(format!("{name}: {why}"))]);
@@ -186,7 +179,7 @@ fn words_of(line: &str, number: u32) -> Vec<Word<'_>> {
     }
 }
 
-type Built = (Rule, Extensions, Vec<Notice>);
+type Built = (Rule, Vec<Notice>);
 
 fn read_lines(text: &str, members: usize) -> Result<Vec<Built>, Vec<RuleFault>> {
     let (mut rules, mut faults) = (Vec::<Built>::new(), Vec::new());
@@ -244,7 +237,7 @@ fn read_line(words: &[Word<'_>], members: usize) -> Result<Built, Vec<RuleFault>
         return Err(faults);
     }
     match draft.build() {
-        Ok((rule, notices)) => Ok((rule, draft.extensions, notices)),
+        Ok(built) => Ok(built),
         Err(errors) => Err(errors.iter().map(|error| of_rule(error, words)).collect()),
     }
 }
@@ -279,19 +272,14 @@ fn set(draft: &mut Draft, word: &Word<'_>, earlier: &[Word<'_>]) -> Result<(), R
     Ok(())
 }
 
-fn to_simulated((rule, extensions, notices): &Built, members: usize) -> Understood {
+fn to_simulated((rule, notices): &Built, members: usize) -> Understood {
     let sim = SimRule {
         algorithm: rule.algorithm,
         cardinality: rule.cardinality,
-        error_budget_ppm: rule.error_budget_ppm,
+        error_budget_ppm: rule.error_budget_ppm(),
         pace: rule.pace,
     };
-    let sim = if extensions.exact { sim.exact() } else { sim };
     let mut notices: Vec<String> = notices.iter().map(Notice::to_string).collect();
-    if rule.pace == Pace::Paced {
-        let text = "paced is simulated as the library's synchronous check; elsewhere it is exact";
-        notices.push(text.to_owned());
-    }
     if rule.mode != Mode::Enforce {
         notices.push(format!(
             "mode={} is taken as enforce here",
@@ -301,14 +289,14 @@ fn to_simulated((rule, extensions, notices): &Built, members: usize) -> Understo
     if rule.tiers.is_some() || !rule.only_if.is_empty() || !rule.except_if.is_empty() {
         notices.push("conditions and tiers are left out here: the limit alone is run".to_owned());
     }
-    if extensions.overdraft != Overdraft::Off {
+    if rule.overdraft != Overdraft::Off {
         notices.push("overdraft is not simulated: a denied request charges nothing".to_owned());
     }
-    if extensions.delay.is_some() {
+    if rule.delay.is_some() {
         notices.push("delay is not simulated: admitted requests pass at once".to_owned());
     }
     let mut info = info(&rule.name, &sim, members);
-    info.words = format_line(rule, extensions);
+    info.words = format_line(rule);
     info.notices = notices;
     Understood { info, rule: sim }
 }
@@ -346,11 +334,7 @@ fn info(name: &str, rule: &SimRule, members: usize) -> RuleInfo {
         limit: plan.limit(),
         window_ns,
         epoch_ns: plan.epoch_ns(),
-        pace: if rule.is_exact() {
-            "exact"
-        } else {
-            rule.pace.word()
-        },
+        pace: rule.pace.word(),
         error_budget_ppm: rule.error_budget_ppm,
         bound_at_rest_hits: bound,
         notices: Vec::new(),
@@ -387,19 +371,18 @@ fn describe(rule: &SimRule) -> String {
         }
     };
     let how = match rule.pace {
-        _ if rule.is_exact() => "members ask the key's owner before they admit",
+        Pace::Exact => "members ask the key's owner before they admit",
         Pace::Fast => "each member decides on its latest counts",
-        Pace::Paced => "each member takes a share of the remaining quota",
         Pace::Strict { .. } => "each member has a fixed share, so the limit is never exceeded",
     };
     format!("{what}; {how}")
 }
 
 /// Formats a rule in line syntax.
-fn format_line(rule: &Rule, extensions: &Extensions) -> String {
+fn format_line(rule: &Rule) -> String {
     let mut line = rule.name.clone();
     for option in directive_options().filter(|o| !["domain", "limiter", "mode"].contains(&o.key)) {
-        if let Some(value) = option.unless_default(rule, extensions) {
+        if let Some(value) = option.unless_default(rule) {
             line += &format!(" {}={value}", option.key);
         }
     }
@@ -432,7 +415,7 @@ mod tests {
     fn a_formatted_rule_parses_to_the_same_rule() {
         let lines = "a rate=10/s\nb rate=100/m bucket=10s sliding=strict error_budget=5%\n\
                      c rate=5/s burst=20 cardinality=99\nd rate=60/m pace=strict\n\
-                     e rate=60/m pace=paced";
+                     e rate=60/m pace=exact";
         let first = read(lines, 6).unwrap();
         let printed: Vec<String> = first
             .iter()

@@ -217,7 +217,7 @@ impl<A: Admin> Meters<'_, A> {
         let rule = limit.rule?;
         let index = limit.index.try_into().ok()?;
         let is_late = rule.charge.is_some() || self.admin.rules().holds(index);
-        let overdraws = self.admin.rules().extensions(index).overdraft != Overdraft::Off;
+        let overdraws = self.admin.rules().overdraft(index) != Overdraft::Off;
         if rule.mode != Mode::Enforce || is_late || overdraws {
             return None;
         }

@@ -12,7 +12,7 @@
 use std::sync::{Arc, Mutex, Weak};
 
 use gabion_pipeline::prices::late_cost;
-use gabion_rule::price::{Kind, Price};
+use gabion_rule::price::Kind;
 use gabion_support::sync::lock;
 
 use crate::http_request::CLIENT_CLOSED;
@@ -41,7 +41,7 @@ impl OwnedRequest {
     /// its arrival. See [`late_cost`].
     fn cost(&self, policy: &Policy, check: &Check, late: Late<'_>) -> Option<u64> {
         let table = &*policy.ruleset.rules;
-        let price = Price::of(table.extensions(check.rule), Kind::Cost)?;
+        let price = table.price(check.rule, Kind::Cost)?;
         // The formula may name an attribute that the policy derives from others. `late` is asked
         // for the raw attributes behind each name.
         let derived = table.scope(table.rule(check.rule)?);
@@ -155,7 +155,7 @@ type Costs<'c> = &'c dyn Fn(&str, bool) -> Option<u64>;
 type Late<'l> = &'l dyn Fn(&str) -> Option<Vec<u8>>;
 
 fn has_cost(policy: &Policy, rule: gabion_rule::RuleIdx) -> bool {
-    Price::of(policy.ruleset.rules.extensions(rule), Kind::Cost).is_some()
+    policy.ruleset.rules.price(rule, Kind::Cost).is_some()
 }
 
 impl Guard {

@@ -148,10 +148,7 @@ impl Config {
             .and_then(|gossip| gossip.error_budget_ppm)
         {
             for rule in &mut policy.rules {
-                policy
-                    .attributes
-                    .extensions(rule)
-                    .inherit_error_budget(rule, ppm);
+                rule.inherit_error_budget(ppm);
             }
         }
         self.needs = needs(&policy).into();
@@ -272,16 +269,14 @@ impl Config {
     /// known.
     pub fn rules(&self) -> Vec<(&Rule, bool)> {
         let rules = self.policy.rules.iter();
-        rules
-            .map(|rule| (rule, self.policy.attributes.extensions(rule).reserve))
-            .collect()
+        rules.map(|rule| (rule, rule.reserve)).collect()
     }
 
     /// Whether it has the same rules for a domain as `other`.
     pub fn has_rules_like(&self, other: &Self, domain: &str) -> bool {
         let [ours, other] = [&self.policy, &other.policy].map(|policy| {
             let rules = policy.rules.iter().filter(|rule| rule.domain == domain);
-            Vec::from_iter(rules.map(|rule| (rule, policy.attributes.extensions(rule))))
+            Vec::from_iter(rules)
         });
         ours == other
     }
@@ -289,8 +284,7 @@ impl Config {
     /// The attributes from which a rule computes its hits or its estimate, before the request is
     /// admitted. An attribute that the policy derives is replaced by its inputs from the request.
     pub fn priced_on_arrival(&self, rule: &Rule) -> Vec<String> {
-        let extensions = self.policy.attributes.extensions(rule);
-        let price = Price::on_arrival(rule, extensions).into_iter();
+        let price = Price::on_arrival(rule).into_iter();
         price
             .flat_map(|(_, price)| price.names())
             .flat_map(|name| self.policy.attributes.sources_of(name))

@@ -300,7 +300,7 @@ descriptors:
     let json = r#"{"a": [1, "2", "2", 16, 1.5, true, "no", null, "nan"], "b": {"c": "\"\u000a"}}"#;
     let imported = parse_limits("n.yaml", &policy_to_yaml(&policy)).unwrap();
     for policy in [policy, imported] {
-        assert_eq!(table(&policy).extensions(0).metadata.as_deref(), Some(json));
+        assert_eq!(policy.rules[0].metadata.as_deref(), Some(json));
     }
 }
 

@@ -253,8 +253,6 @@ pub enum Scenario {
 pub enum PaceWord {
     /// `pace=fast`.
     Fast,
-    /// The shares of `pace=paced`, which only the library's synchronous check keeps to.
-    Paced,
     /// `pace=strict` with as many parts as members.
     Strict,
 }
@@ -263,7 +261,6 @@ impl PaceWord {
     fn of(self, members: usize) -> Pace {
         match self {
             PaceWord::Fast => Pace::Fast,
-            PaceWord::Paced => Pace::Paced,
             PaceWord::Strict => Pace::Strict {
                 members: u32::try_from(members).unwrap_or(u32::MAX),
                 place: None, // simulated members use their index as ordinal

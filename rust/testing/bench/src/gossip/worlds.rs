@@ -6,7 +6,7 @@ use gabion_sim::member::key;
 use gabion_sim::swarm::fixed;
 
 use super::setup::{CONNECTED_NS, check, hit_each, lag_us, prime, sized_for, wait_known, world};
-use super::{PaceWord, Scenario, curves, full_mesh, scale, skew};
+use super::{Scenario, curves, full_mesh, scale, skew};
 use crate::BenchError;
 use crate::report::{Bar, Figure, percentile};
 
@@ -117,10 +117,7 @@ fn burst(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
         worst = worst.max(percent);
         sum += percent;
     }
-    let word = match pace {
-        PaceWord::Paced => "paced (synchronous check)",
-        _ => pace.of(members).word(),
-    };
+    let word = pace.of(members).word();
     let name =
         format!("{members} members, {word}, {offered} x {limit} in {length_ms} ms, admitted");
     let mean = Figure::stated(format!("{name}, mean"), sum / seeds as f64, "% of limit");
@@ -260,7 +257,6 @@ fn heal(
 
 #[cfg(test)]
 mod tests {
-    use super::super::PaceWord;
     use super::*;
 
     #[test]

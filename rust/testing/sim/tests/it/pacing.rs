@@ -63,16 +63,6 @@ fn strict_admits_exactly_the_sum_of_its_shares() {
 }
 
 #[test]
-fn paced_is_within_half_a_percent_in_a_second_and_one_in_50_milliseconds() {
-    for (for_ns, most) in [(SECOND, 1_005), (50 * MS, 1_010), (5 * MS, 1_010)] {
-        let (_, over) = worst("paced", Pace::Paced, for_ns);
-        assert!(over <= most, "{over} admitted");
-    }
-    let (least, _) = worst("paced", Pace::Paced, 2 * SECOND);
-    assert!(least >= 990, "{least} admitted");
-}
-
-#[test]
 fn fast_is_within_ten_percent_in_a_second() {
     let (least, over) = worst("fast", Pace::Fast, SECOND);
     assert!(least >= 1_000 && over <= 1_100, "{least} to {over}");

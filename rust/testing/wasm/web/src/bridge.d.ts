@@ -162,7 +162,7 @@ export interface RuleInfo {
   window_ns: number;
   /** Grain inside the window. */
   epoch_ns: number;
-  pace: "fast" | "exact" | "paced" | "strict";
+  pace: "fast" | "exact" | "strict";
   error_budget_ppm: number;
   /** What the cluster may be over at rest by this budget, hits. */
   bound_at_rest_hits: number;
@@ -181,7 +181,7 @@ export type RuleCheck = { ok: true; rules: RuleInfo[] } | { ok: false; faults: R
 
 /**
  * Reads rules. `text` is either one rule per line in words, `NAME rate=100/s window=10s burst=..
- * bucket=.. sliding=.. pace=fast|exact|paced|strict error_budget=1% cardinality=..` (`#` begins a
+ * bucket=.. sliding=.. pace=fast|exact|strict error_budget=1% cardinality=..` (`#` begins a
  * comment), or a policy file (YAML that begins with `limits:`). Never throws for bad text. JSON of
  * `RuleCheck`. `members`: parts of `pace=strict` rules that name no `members=`.
  */

@@ -90,6 +90,10 @@ impl Joined {
     fn take_from(&mut self, config: &Config) {
         let policy = &config.policy;
         let all = &mut self.policy;
+        // The first policy that names a receiver of events decides.
+        if all.receiver.is_none() {
+            all.receiver.clone_from(&policy.receiver);
+        }
         for flag in &policy.flags {
             if all.flags.iter().all(|known| known.name != flag.name) {
                 all.flags.push(flag.clone());
@@ -97,11 +101,6 @@ impl Joined {
         }
         for rule in &policy.rules {
             if !self.needs.contains_key(&rule.domain) {
-                // A rule's further options, its *extensions*, are stored with the policy's
-                // attributes, so they must be copied separately.
-                let options = policy.attributes.extensions(rule).clone();
-                all.attributes
-                    .set_extensions(&rule.domain, &rule.name, options);
                 all.rules.push(rule.clone());
             }
         }

@@ -16,7 +16,6 @@ const HINTS: Record<Key, [label: string, hint: string]> = {
   pace: [
     'Pace',
     'fast: never denies below the limit. exact: asks the owner of the key. ' +
-      'paced: rations the remaining quota, as the synchronous library check does. ' +
       'strict: each member has a fixed share.',
   ],
 };
@@ -89,7 +88,7 @@ export class RulePanel {
     let control: HTMLInputElement | HTMLSelectElement;
     if (key === 'pace') {
       control = h('select', {});
-      const paces = ['fast', 'exact', 'paced', 'strict'];
+      const paces = ['fast', 'exact', 'strict'];
       control.append(...paces.map((pace) => h('option', {}, pace)));
     } else {
       control = h('input', { type: 'text', autocomplete: 'off', spellcheck: 'false' });

@@ -168,11 +168,8 @@ fn charge(rule: &mut Rule, draw: &mut Draw<'_>) {
     });
 }
 
-fn pace(rule: &mut Rule, draw: &mut Draw<'_>) {
-    let is_window = rule.rate.is_some() && rule.burst.is_none();
-    let is_plain = !rule.overdraft && !rule.reserve && rule.queue.is_none();
-    let is_paced = is_window && is_plain && draw.dice.one_in(4);
-    rule.pace = Some(if is_paced { "paced" } else { "exact" }.into());
+fn pace(rule: &mut Rule, _: &mut Draw<'_>) {
+    rule.pace = Some("exact".into());
 }
 
 fn replaces(rule: &mut Rule, draw: &mut Draw<'_>) {
