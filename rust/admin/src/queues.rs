@@ -40,16 +40,8 @@ struct Fairness {
     obstacle: Option<&'static str>,
 }
 
-/// Why `fair_by` may have no effect: a peer's release lacks it, or the waiting requests have no
-/// value for the attribute.
-fn obstacle(
-    instance: &impl Instance,
-    exact: Option<&ExactReport>,
-    rule: RuleIdx,
-) -> Option<&'static str> {
-    if exact.is_some_and(|exact| exact.has_unfair_peer) {
-        return Some("peer_of_earlier_release");
-    }
+/// Why `fair_by` may have no effect: the waiting requests have no value for the attribute.
+fn obstacle(instance: &impl Instance, rule: RuleIdx) -> Option<&'static str> {
     let history = instance.events()?.history();
     // This returns early unless the waiting requests lack a value (a tenant) for `fair_by`.
     history.missing_tenants(instance.rules(), rule)?;
@@ -67,7 +59,7 @@ impl State {
         let queue = instance.rules().queue(rule)?;
         let fairness = instance.rules().fair_by(rule).map(|by| Fairness {
             by: by.clone(),
-            obstacle: obstacle(instance, exact, rule),
+            obstacle: obstacle(instance, rule),
         });
         let name = limit.counter_name;
         let waiting = exact.map_or(0, |exact| exact.waiters.get(&format!("{name:016x}")));

@@ -21,7 +21,7 @@ use arc_swap::ArcSwap;
 use gabion_admit::exact::Ruling;
 use gabion_node::ownership::{ExactStatus, PARKED_MAX};
 use gabion_node::{Node, Now};
-use gabion_pump::{Command, Counters, Grants, Instruction, Lessor, Pump};
+use gabion_pump::{Command, Counters, Grants, Lessor, Pump};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 /// How long after a command or a message the loop avoids blocking its thread. A blocked thread
@@ -30,10 +30,9 @@ const ACTIVE_NS: u64 = 1_000_000_000;
 
 type OnRulings = Box<dyn Fn(u64, Vec<Ruling>) + Send + Sync>;
 
-/// What the adapter sends to the loop: an instruction for `Grants`, or access to its leases.
+/// What the adapter sends to the loop: a command for `Grants`, or access to its leases.
 enum Queued {
-    /// A `Command`, or one of the kinds that were added after that enum was released.
-    Instruction(Instruction),
+    Command(Command),
     /// The adapter's store of leases, so that the loop can release them or hand them to a peer.
     Lessor(Box<dyn Lessor + Send>),
 }
@@ -80,7 +79,7 @@ impl ExactLink {
     /// As [`ExactLink::send`]. A command that `may_wait` is taken at the next poll of the table. It
     /// does not wake the loop, which suits a report that no request is waiting for.
     pub fn queue(&self, command: Command, may_wait: bool) -> bool {
-        self.push(Queued::Instruction(Instruction::Command(command)), may_wait)
+        self.push(Queued::Command(command), may_wait)
     }
 
     fn push(&self, queued: Queued, may_wait: bool) -> bool {
@@ -110,11 +109,6 @@ impl ExactLink {
     /// The state of the exact rules, as of the loop's last periodic check.
     pub fn status(&self) -> Arc<ExactStatus> {
         self.common.status.load_full()
-    }
-
-    /// Queues an instruction. Returns false if the driver has ended.
-    pub fn instruct(&self, instruction: Instruction) -> bool {
-        self.push(Queued::Instruction(instruction), false)
     }
 
     /// Gives the driver access to the adapter's leases.
@@ -190,7 +184,7 @@ impl Exact {
         }
         for queued in self.taken.drain(..) {
             match queued {
-                Queued::Instruction(instruction) => self.grants.instruct(instruction),
+                Queued::Command(command) => self.grants.submit(command),
                 Queued::Lessor(lessor) => self.lessor = Some(lessor),
             }
         }

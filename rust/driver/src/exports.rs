@@ -27,7 +27,6 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
 use gabion_node::{Node, Now, Source, SourceStanding};
-use gabion_wire::RELEASE_WITH_NAMES;
 
 use crate::status::{Departure, ExportStatus, FormerKeys, Lag, PeerBehind};
 
@@ -53,10 +52,6 @@ const SHOWN_MAX: usize = 32;
 pub struct KnownKeys {
     /// The lookup's name.
     pub lookup: String,
-    /// The time from which `count` runs, in seconds since 1970.
-    pub since_s: u64,
-    /// How many keys have left since then whose text this member knows.
-    pub count: usize,
     /// When the latest key left whose text this member does not know; 0 for none.
     pub unnamed_s: u64,
 }
@@ -77,9 +72,8 @@ pub struct Circumstances {
     pub cluster_ns: u64,
     /// What the state file could not restore.
     pub loss: StateLoss,
-    /// How many peers run a release that does not record customers' names; `None` while counts are
-    /// still arriving.
-    pub earlier_peers: Option<usize>,
+    /// Whether the counter table has the counts of the state file and of the peers.
+    pub has_counts: bool,
 }
 
 /// The store of customers' names, and of the gaps in usage that members tell each other about.
@@ -90,18 +84,6 @@ pub trait Billing: Send {
     /// Gives the node what has changed in the store, and takes what peers have sent. Returns what
     /// is known of each lookup, or `None` if nothing has changed.
     fn exchange(&mut self, node: &mut Node, now: &Circumstances) -> Option<Vec<KnownKeys>>;
-}
-
-/// See [`Circumstances::earlier_peers`].
-pub(crate) fn earlier_peers(node: &Node, now: Now) -> Option<usize> {
-    let mut count = 0;
-    for source in node.sources(now) {
-        if source.standing == SourceStanding::CatchingUp {
-            return None;
-        }
-        count += usize::from(source.is_up && source.release < RELEASE_WITH_NAMES);
-    }
-    Some(count)
 }
 
 /// A peer that is up or listed, or has vanished.
@@ -130,7 +112,7 @@ impl Peer {
             None => false,
         };
         let through_ns = match source.standing {
-            SourceStanding::Current | SourceStanding::EarlierRelease => {
+            SourceStanding::Current => {
                 let behind_ns = source.silent_ns.min(DELIVERY_NS);
                 now.cluster_ns.saturating_sub(behind_ns)
             }
@@ -160,8 +142,7 @@ impl Peer {
 
     /// Why the peer's counts may be missing; `None` if they are current.
     ///
-    /// A peer of an earlier release does not publish the hits at the very end of a period. A
-    /// stopped peer is listed too, but `status` marks it with `has_stopped`. A peer under another
+    /// A stopped peer is listed too, but `status` marks it with `has_stopped`. A peer under another
     /// secret hashes its keys differently, so its counts match no key here.
     fn lag(&self) -> Option<Lag> {
         match self.source.standing {
@@ -232,14 +213,11 @@ impl Exports {
                 reason: peer.lag()?,
                 address: addr.to_string(),
                 has_stopped: peer.source.standing == SourceStanding::Stopped,
-                release: Some(peer.source.release),
                 through_unix_ms: peer.through_ns / MS_NS,
             })
         });
         let former = self.former.iter().map(|known| FormerKeys {
             lookup: known.lookup.clone(),
-            since_unix_s: known.since_s,
-            count: known.count,
             unnamed_unix_s: known.unnamed_s,
         });
         ExportStatus {
@@ -265,7 +243,6 @@ mod tests {
             addr: ([127, 0, 0, 1], port).into(),
             node: Some(port.into()),
             standing,
-            release: 2,
             is_listed,
             is_up: standing != SourceStanding::Unreachable,
             silent_ns: silent_s * SECOND_NS,

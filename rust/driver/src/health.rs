@@ -120,8 +120,7 @@ pub(crate) struct Warnings {
     peer_timeouts: LoggedTotal,
     /// In the order of the list in `check_capacities`.
     capacities: [LoggedTotal; 4],
-    /// The records of keys that have left a lookup (a list such as customers), for which the node
-    /// had no room. Release 0.4 needs them for its usage exports.
+    /// The registers for usage exports for which the node had no room.
     former_keys: LoggedTotal,
 }
 
@@ -186,8 +185,8 @@ impl Warnings {
         if self.former_keys.take_increase(refusals, now_ns).is_some() {
             tracing::warn!(
                 event = "registers_full",
-                "gossip: too many keys have left lookups to remember them all, so exports at a \
-                 member of release 0.4 may be incomplete; limits are not affected (RegistersFull)"
+                "gossip: there is no room for more records about usage exports, so exports may be \
+                 incomplete; limits are not affected (RegistersFull)"
             );
         }
     }

@@ -3,8 +3,8 @@
 //! A reload, an upgrade or a rollout leaves the gossip port taken or a peer silent for a moment, so
 //! neither is an error at once. The gossip loop shows each snapshot of its status to the `Monitor`.
 //! If the port stays unavailable or a peer stays unreachable for 8 s, the monitor logs an error
-//! with a remedy, and returns the text for the status. A member that finds no peer at all gets one
-//! warning.
+//! with a remedy, and returns the text for the status. A peer that is older than release 0.5 is an
+//! error at once. A member that finds no peer at all gets one warning.
 //!
 //! The *adapter* is the host of the gossip thread, such as nginx or gabiond. Each adapter has its
 //! own names for the settings, so it supplies the names that the remedies use.
@@ -109,6 +109,21 @@ fn has_lasted(since_ns: u64, now_ns: u64) -> bool {
     now_ns.saturating_sub(since_ns) >= GRACE_NS
 }
 
+/// The error for the peers that are older than release 0.5, if there are any. spec: link-22
+fn outdated_peers(driver: &DriverSnapshot) -> Option<String> {
+    let outdated = driver.peers.iter().filter(|peer| peer.is_outdated);
+    let shown = outdated.take(ADDRESSES_SHOWN);
+    let addresses = Vec::from_iter(shown.map(|peer| peer.addr.to_string()));
+    if addresses.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "limits are not shared correctly with peers older than release 0.5.0 (such as {}): \
+         upgrade all members to 0.5.0 first, or stop them all and then start this release",
+        addresses.join(" ")
+    ))
+}
+
 /// Watches the snapshots of one driver.
 #[derive(Default)]
 pub(crate) struct Monitor {
@@ -153,7 +168,9 @@ impl Monitor {
         let unreached = peers
             .filter(|(_, peer)| matches!(peer, Peer::UnreachedSince(t) if has_lasted(*t, now_ns)));
         let unreached: Vec<_> = unreached.map(|(address, _)| address).collect();
-        let (event, problem) = if has_lasted(self.bound_ns, now_ns) {
+        let (event, problem) = if let Some(problem) = outdated_peers(driver) {
+            ("peers_outdated", problem)
+        } else if has_lasted(self.bound_ns, now_ns) {
             let problem = format!(
                 "the gossip port {bind} cannot be bound. Peers cannot reach this instance \
                  there, so limits may not be shared; free it or change {}",

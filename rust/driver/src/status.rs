@@ -255,8 +255,6 @@ pub struct PeerBehind {
     pub reason: Lag,
     /// Whether it has handed over all its counts and stopped, so that none are missing.
     pub has_stopped: bool,
-    /// The release number that it announces.
-    pub release: Option<u8>,
     /// The time up to which its counts have arrived.
     pub through_unix_ms: u64,
 }
@@ -265,7 +263,7 @@ pub struct PeerBehind {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Lag {
-    /// Its release does not publish the last hits of a billing period, such as a day.
+    /// It is older than release 0.5.
     EarlierRelease,
     /// It is still sending them.
     CatchingUp,
@@ -295,10 +293,6 @@ pub struct Departure {
 pub struct FormerKeys {
     /// The lookup's name.
     pub lookup: String,
-    /// The time from which `count` runs.
-    pub since_unix_s: u64,
-    /// How many keys have left whose text this member knows.
-    pub count: usize,
     /// When the latest key left whose text this member does not know; 0 for none.
     pub unnamed_unix_s: u64,
 }
@@ -311,7 +305,6 @@ mod tests {
     fn a_status_survives_the_round_trip_through_its_json() {
         let behind = PeerBehind {
             reason: Lag::CatchingUp,
-            release: Some(3),
             ..PeerBehind::default()
         };
         let exports = ExportStatus {

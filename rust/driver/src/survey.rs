@@ -206,13 +206,8 @@ impl Running {
                     let reply_gap = (!running.inquiry.is_empty()).then_some(Gap::NoAnswer);
                     running.answers.insert(member, Answer::new(addr, reply_gap));
                 }
-                // Its release answers questions, but must not be sent an inquiry.
-                Respondent::WithoutInquiries(member) => {
-                    let answer = Answer::new(addr, Some(Gap::EarlierRelease));
-                    running.answers.insert(member, answer);
-                }
                 Respondent::Down => running.unasked.push((addr, Gap::NoAnswer)),
-                Respondent::Earlier => running.unasked.push((addr, Gap::EarlierRelease)),
+                Respondent::Outdated => running.unasked.push((addr, Gap::EarlierRelease)),
                 Respondent::OtherSecret => running.unasked.push((addr, Gap::OtherSecret)),
             }
         }

@@ -37,7 +37,7 @@ pub use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling, Timeo
 use gabion_driver::{ExactLink, monotonic_ns};
 pub use gabion_pipeline::exact::{Names, Waited, ending, endings};
 use gabion_pipeline::lifecycle::Ended;
-use gabion_pump::{Command, InFlight, Instruction};
+use gabion_pump::{Command, InFlight};
 use gabion_rule::{RuleIdx, RuleTable};
 use gabion_support::throttle::Throttle;
 use gabion_table::in_flight::Slot;
@@ -170,7 +170,7 @@ impl Owners {
     /// rules again after a change such as a reload. They keep their order of arrival. spec: que-8
     pub fn recall(&self) {
         if let Some(link) = self.link.get() {
-            link.instruct(Instruction::Recall);
+            link.send(Command::Recall);
         }
     }
 
@@ -244,13 +244,13 @@ impl Permit {
     /// Ends a claim, and returns a slot if the caller must free it.
     ///
     /// If a rule is charged after a response that any member may be told of, the running request is
-    /// counted by a slot, its *attempt*. `Instruction::Run` hands that slot and the claim to the
+    /// counted by a slot, its *attempt*. `Command::Run` hands that slot and the claim to the
     /// driver, which frees both when the response is reported. The slot is returned only if no
     /// driver takes it.
     pub(crate) fn end_attempt(&mut self, ended: Ended) -> Option<Slot> {
         if let (Some(attempt), Some(link)) = (ended.attempt, &self.link) {
-            let run = Instruction::Run((self.ticket, ended.index), ended.claim, attempt);
-            if link.instruct(run) {
+            let run = Command::Run((self.ticket, ended.index), ended.claim, attempt);
+            if link.send(run) {
                 self.open[ended.index] = false;
                 return None;
             }

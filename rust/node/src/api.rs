@@ -272,6 +272,8 @@ pub struct PeerView {
     pub configured: bool,
     /// Whether it is up, and has recently acknowledged a frame or only just come up.
     pub hears_us: bool,
+    /// Whether it is up but older than release 0.5, so that limits are not shared with it.
+    pub is_outdated: bool,
     /// Whether it is up but drops flags and exemptions, as releases up to 0.5 do without a key.
     pub ignores_exemptions: bool,
     /// Smoothed round trip, nanoseconds; 0 = not measured.

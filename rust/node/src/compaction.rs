@@ -5,9 +5,9 @@
 //! memory does not grow with restarts. Retiring an origin that is still running loses hits, so the
 //! conditions are cautious:
 //!
-//! - Only the longest-running member retires origins. It must reach every listed peer, have no
-//!   repair running, and have seen no recent member of release 0.1. (A *repair* fetches counts that
-//!   are missing here.) The node checks these conditions before it asks the [`Compactor`].
+//! - Only the longest-running member retires origins. It must reach every listed peer, and have no
+//!   repair running. (A *repair* fetches counts that are missing here.) The node checks these
+//!   conditions before it asks the [`Compactor`].
 //! - The origin's counts must have been unchanged for 3 s, or for 10 minutes on a gossiping member
 //!   without peers.
 //! - A peer that vanished without a leave message or a successor at its address is *protected* for

@@ -82,7 +82,7 @@ pub use node::lifetime::SavedQuotas;
 pub use node::parcels::{Arrival, CarriesSurveys, Peer, Respondent, SurveyArrival};
 pub use node::reload::Settings;
 pub use node::saved::Base;
-pub use ownership::waiting::{Waiter, has_unfair_peer, waiters};
+pub use ownership::waiting::{Waiter, waiters};
 pub use registers::{NameSource, OrderError, Reach};
 pub use renumbering::Renumbering;
 pub use replication::catch_up::Progress;

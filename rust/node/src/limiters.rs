@@ -98,16 +98,13 @@ impl Limiters {
         self.buckets.get(&limiter).map(|(_, series)| *series)
     }
 
-    /// The name under which members compare a limiter. Release 0.1 knows a token bucket only by the
-    /// name that depends on its rate, so that name is used while there is such a *legacy* peer.
-    pub(crate) fn listed_name(&self, index: usize, has_legacy_peer: bool) -> u64 {
+    /// The name under which members compare a limiter. For a token bucket it is the name of its
+    /// slots.
+    pub(crate) fn listed_name(&self, index: usize) -> u64 {
         let bucket = RuleIdx::try_from(index)
             .ok()
             .and_then(|index| self.buckets.get(&index));
-        match bucket {
-            Some((name, _)) if !has_legacy_peer => *name,
-            _ => self[index].short,
-        }
+        bucket.map_or(self[index].short, |(name, _)| *name)
     }
 
     /// Each limiter with the name of its counts. For a token bucket this is the name of its slots,

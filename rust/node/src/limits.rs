@@ -90,7 +90,7 @@ pub const MAX_ERAS: usize = 1_024;
 /// Flags a member keeps, whether it knows the flag or not. spec: ord-6
 pub const MAX_FLAGS: usize = 1_024;
 /// Most registers of *former keys*, which have left a *lookup* (an operator's list, such as of
-/// customers). They are kept for members of release 0.4. spec: use-12
+/// customers). State files and members of release 0.5 have such registers. spec: use-12
 pub(crate) const MAX_FORMER_KEYS: usize = 65_536;
 /// Most registers that say what an export of usage may lack, such as since when a rule is counted,
 /// a time whose hits may be missing, or that a member has stopped. spec: use-8
@@ -107,8 +107,6 @@ pub(crate) const MAX_BANS: usize = 65_536;
 pub(crate) const MAX_MANUAL: usize = 4 * gabion_rule::manual::ACTIVE_MAX;
 /// The size of the cache of per-key limits. spec: rep-26
 pub(crate) const KEY_LIMIT_SLOTS: usize = 16_384;
-/// How long a silent member of release 0.2 or before is expected back. spec: rule-37
-pub(crate) const EARLIER_PEER_MEMORY_NS: u64 = 600 * SECOND;
 /// The most keys whose denials a member offers to its peers. spec: ban-8
 pub(crate) const MAX_DENIED_KEYS: usize = 8_192;
 

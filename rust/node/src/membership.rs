@@ -104,16 +104,6 @@ struct Relays {
     active: bool,
 }
 
-/// Until when the cluster counts as having members of wire revision 0 (release 0.1). spec: link-19
-#[derive(Debug, Default)]
-struct Legacy {
-    /// Set by frames of that revision on this member's own links. Only this time is passed on to
-    /// peers, so that a report cannot circulate for ever.
-    heard_until_ns: u64,
-    /// Set by peers that report having heard such a member.
-    reported_until_ns: u64,
-}
-
 /// This member's identity on the wire, and its links.
 pub(crate) struct Membership {
     /// This member's own session.
@@ -134,7 +124,6 @@ pub(crate) struct Membership {
     relays: Relays,
     /// The rate limits on unverified senders.
     flood: Flood,
-    legacy: Legacy,
     events: VecDeque<(usize, LinkEvent)>,
     /// The incarnations that have gone without a leave message, each with the monotonic time of
     /// its last frame.
@@ -161,7 +150,6 @@ impl Membership {
             allowlist: Allowlist::default(),
             relays: Relays::default(),
             flood: Flood::new(config.tunables.unproven_replies_per_second, now_ns),
-            legacy: Legacy::default(),
             events: VecDeque::new(),
             vanished: BTreeMap::new(),
         }
@@ -232,7 +220,7 @@ impl Membership {
     ///
     /// - is down, or silent for 2.5 keepalive intervals (2.5 s);
     /// - sends no acks, even if a relay carries its rows;
-    /// - uses a different counter secret;
+    /// - uses a different counter secret, or is older than release 0.5;
     /// - is not caught up: it connected less than a keepalive interval ago, a digest list or first
     ///   repair is pending, or the link has since fallen behind the dirty log; or
     /// - has left, but is still in the peer set.
@@ -240,7 +228,7 @@ impl Membership {
     pub(crate) fn is_reached(&self, link: &Link, now_ns: u64, cx: &Context) -> bool {
         link.up
             && link.caught_up
-            && !self.has_other_secret(link)
+            && self.is_compatible(link)
             && link.hears_us(now_ns, &cx.t)
             && !link.is_silent(now_ns, &cx.t)
     }
@@ -256,9 +244,9 @@ impl Membership {
         link.up && link.hears_us(cx.now.mono_ns, &cx.t)
     }
 
-    /// Whether counts can be shared with the peer, which also needs the same counter secret.
+    /// Whether counts can be shared with the peer, which must also be compatible.
     pub(crate) fn can_share(&self, link: &Link, cx: &Context) -> bool {
-        Self::is_two_way(link, cx) && !self.has_other_secret(link)
+        Self::is_two_way(link, cx) && self.is_compatible(link)
     }
 
     /// Takes the keys and tunables of a reload.

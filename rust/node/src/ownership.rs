@@ -231,8 +231,7 @@ impl Ownership {
         self.gauges.is_complete = false;
     }
 
-    /// Announces `rules`, and has the peers send their slots in use again. Peers of earlier
-    /// releases do not answer that; with those, call [`Ownership::restart`]. spec: exa-18
+    /// Announces `rules`, and has the peers send their slots in use again. spec: exa-18
     pub fn set_rules(&mut self, rules: BTreeSet<u64>) {
         self.roster.set_rules(rules, &mut self.out);
     }

@@ -247,9 +247,7 @@ impl Repairer {
             return;
         };
         let session = &mut self.sessions[link_id];
-        // An *archive* has the merged counts of departed origins. A peer of release 0.1 would add
-        // it to the counts that it replaces, and so is told that there is none.
-        if !kept || (origin.is_some_and(is_archive) && !link.takes_archives()) {
+        if !kept {
             if session.not_kept.len() < MAX_JOBS_PER_LINK {
                 session.not_kept.push_back(NotKept {
                     scope,

@@ -33,16 +33,15 @@
 // defines: use-7
 
 pub(super) mod coverage;
-mod departures;
 mod exchange;
 mod lapses;
+mod migration;
 mod names;
 mod pairs;
 mod sealing;
 mod store;
 mod sweep;
 mod tracked;
-mod upgrade;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -53,8 +52,8 @@ use gabion_rule::billed::{self, Marks, Namer};
 use gabion_rule::{RuleIdx, RuleTable};
 use gabion_support::sync::lock;
 
-pub use departures::Departure;
 pub(crate) use exchange::exchange;
+pub use migration::Departure;
 pub use names::{Entry, FormerEntries};
 use store::Text;
 pub use store::{NAMES_BYTES, Names};

@@ -1,9 +1,7 @@
 //! Chooses the counter of a *limit override*: a descriptor (a list of `key=value` pairs) that
 //! brings its own limit, as Envoy can send to gabiond. spec: rule-37
-//!
-//! Release 0.2 hashes the limit into the counter's key, and later releases do not. Members of both
-//! must count on the same key during a rolling upgrade, or each would see only a part of a client's
-//! hits. So each request chooses between the two keys.
+
+mod migration;
 
 use gabion_pipeline::Entry;
 use gabion_rule::{Key, KeyHasher, OverrideUnit, RuleIdx, overrides};
@@ -27,9 +25,7 @@ pub struct Override<'o> {
 impl Override<'_> {
     /// Returns the key to count under, and then the other key.
     ///
-    /// The key of release 0.2 is used while it has more hits, so that its count is not lost. It is
-    /// also used for a client without hits while a peer of that release runs, so that both count
-    /// together.
+    /// The key in an old state file is used while it has more hits, so that its count is not lost.
     pub fn keys(
         &self,
         hasher: &KeyHasher,
@@ -37,21 +33,13 @@ impl Override<'_> {
         now_ns: u64,
     ) -> (Key, Key) {
         let key = overrides::key(hasher, self.unit, self.domain, self.entries);
-        let Some(limit) = self.limit else {
+        let Some(stored) = migration::stored_key(self, hasher) else {
             return (key, key);
         };
-        let earlier = hasher.override_key(self.unit, limit, self.domain, self.entries);
-        let used = table.read(index, key, now_ns).used;
-        let used_earlier = table.read(index, earlier, now_ns).used;
-        if used_earlier > used
-            || used == 0
-                && table
-                    .denied_keys()
-                    .is_some_and(|keys| keys.has_earlier_peer())
-        {
-            (earlier, key)
+        if table.read(index, stored, now_ns).used > table.read(index, key, now_ns).used {
+            (stored, key)
         } else {
-            (key, earlier)
+            (key, stored)
         }
     }
 }

@@ -15,7 +15,7 @@ use aes_gcm_siv::{Aes128GcmSiv, KeyInit as _};
 use arrayvec::ArrayVec;
 use gabion_rule::denied::SEALED_BYTES_MAX;
 use gabion_rule::secret::{self, UNSENT};
-use gabion_rule::{CounterIdentity, Key, KeyHasher};
+use gabion_rule::{Key, KeyHasher};
 use hkdf::Hkdf;
 use sha2::Sha256;
 
@@ -53,13 +53,13 @@ pub fn seal(hasher: &KeyHasher, key: Key, text: &str) -> Option<Sealed> {
     Some(sealed)
 }
 
-/// The inverse of [`seal`], also for what release 0.2 seals; `None` for anything else.
+/// The inverse of [`seal`]; `None` for anything else.
 ///
 /// A text with an unprintable character is refused too. Members escape those before they seal, and
 /// such a text could forge a line in the log or on a terminal.
 pub fn unseal(hasher: &KeyHasher, key: Key, sealed: &[u8]) -> Option<String> {
     let encrypted = sealed.strip_prefix(UNSENT).unwrap_or(sealed);
-    let text = decrypt(hasher, key, encrypted).or_else(|| open_of_0_2(hasher, key, sealed))?;
+    let text = decrypt(hasher, key, encrypted)?;
     String::from_utf8(text)
         .ok()
         .filter(|text| !text.contains(is_unprintable))
@@ -84,25 +84,6 @@ pub fn decrypt(hasher: &KeyHasher, key: Key, sealed: &[u8]) -> Option<Vec<u8>> {
         .decrypt_inout_detached(&nonce, b"", text.as_mut_slice().into(), tag.into())
         .ok()?;
     Some(text)
-}
-
-/// Decrypts the form of release 0.2: six bytes of a keyed hash of the text, then the text XOR a
-/// stream of such hashes.
-fn open_of_0_2(hasher: &KeyHasher, key: Key, sealed: &[u8]) -> Option<Vec<u8>> {
-    let (check, text) = sealed.split_first_chunk::<6>()?;
-    let key = key.to_bytes();
-    let mut text = text.to_vec();
-    let entries = [(&b"check"[..], &check[..]), (b"key", &key)];
-    // `hasher.key` serves as a keyed hash of 12 bytes. The block number goes in its last argument.
-    for (chunk, block) in text.chunks_mut(12).zip(0..) {
-        let pad = hasher.key(&CounterIdentity(*b"key text: stream"), &entries, block);
-        for (byte, pad) in chunk.iter_mut().zip(pad.to_bytes()) {
-            *byte ^= pad;
-        }
-    }
-    let entries = [(&b"key"[..], &key[..]), (b"text", &text)];
-    let hash = hasher.key(&CounterIdentity(*b"key text: check "), &entries, 0);
-    hash.to_bytes().starts_with(check).then_some(text)
 }
 
 #[cfg(test)]
@@ -131,15 +112,12 @@ mod tests {
         assert_eq!(unseal(&ours, KEY, &long), Some("é".repeat(51) + "..."));
     }
 
-    /// Both texts were sealed in Python: with `cryptography`, and by the scheme of release 0.2.
+    /// The text was sealed in Python, with `cryptography`.
     #[test]
-    fn texts_of_other_implementations_open() {
+    fn a_sealed_text_equals_that_of_another_implementation() {
         let hasher = KeyHasher::new([1; 16]);
         let standard = from_hex("a159ee824dadbcfa61653140d897696f72a3974590789d4d");
         assert_eq!(seal(&hasher, KEY, "user=ann").unwrap()[..], standard);
-        let released = from_hex("76c27b7e390e82aef1cc7ffce4214626118aeac0ddae6e2d9aa7df84");
-        let text = unseal(&hasher, KEY, &released);
-        assert_eq!(text.as_deref(), Some("user=ann,plan=ultimate"));
     }
 
     #[test]

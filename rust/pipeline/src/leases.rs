@@ -51,20 +51,6 @@ pub struct Lease<T> {
     pub is_record: bool,
     /// The cluster time at which a record has paid its estimates.
     pub paid_ns: Option<NonZeroU64>,
-    /// How this member came by it.
-    pub custody: Custody,
-}
-
-/// Whether a lease's release can be expected here. Members of release 0.2 send a release only to
-/// the lease's issuer, so it never reaches a member that has taken the lease over. spec: slt-15
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Custody {
-    /// This member gave it out, so every peer sends its release here.
-    Issued,
-    /// It was taken over, so its release arrives only from peers that ask all members.
-    Adopted,
-    /// It was taken over, and some peer asks only the issuer. It has freed its slots.
-    Unreachable,
 }
 
 /// Whether the expiry of a request's lease would free or charge anything.
@@ -163,7 +149,6 @@ impl Lease<Lifecycle> {
             paid_ns,
             request,
             expiry_ns: transfer.expiry_ns.max(now_ns),
-            custody: Custody::Adopted,
         };
         (lease, claims)
     }
@@ -178,8 +163,6 @@ pub struct LeaseBook<T> {
     open: BTreeSet<(u64, u64)>,
     /// The records, in the same form.
     records: BTreeSet<(u64, u64)>,
-    /// The open leases under [`Custody::Adopted`].
-    adopted: BTreeSet<u64>,
     /// The most leases that have not expired. `has_room` refuses further ones.
     open_max: usize,
     /// The most records that `expire` keeps.
@@ -193,7 +176,6 @@ impl<T> LeaseBook<T> {
             all: BTreeMap::new(),
             open: BTreeSet::new(),
             records: BTreeSet::new(),
-            adopted: BTreeSet::new(),
             open_max,
             records_max,
         }
@@ -211,9 +193,6 @@ impl<T> LeaseBook<T> {
         } else {
             self.open.insert((entry.expiry_ns, lease));
         }
-        if entry.custody == Custody::Adopted && !entry.is_record {
-            self.adopted.insert(lease);
-        }
         self.all.insert(lease, entry);
     }
 
@@ -225,9 +204,6 @@ impl<T> LeaseBook<T> {
         } else {
             self.open.remove(&(entry.expiry_ns, lease));
         }
-        if entry.custody == Custody::Adopted {
-            self.adopted.remove(&lease);
-        }
         Some(entry)
     }
 
@@ -235,25 +211,7 @@ impl<T> LeaseBook<T> {
     pub fn drain(&mut self) -> impl Iterator<Item = (u64, Lease<T>)> + use<T> {
         self.open.clear();
         self.records.clear();
-        self.adopted.clear();
         std::mem::take(&mut self.all).into_iter()
-    }
-
-    /// Makes the adopted leases [unreachable](Custody::Unreachable), and returns their number.
-    /// `free` frees the slots of each.
-    ///
-    /// Call it while a peer of release 0.2 is up. A release through that peer would never arrive
-    /// here, and the slots would stay taken until the lease expires.
-    pub fn free_adopted(&mut self, mut free: impl FnMut(u64, T) -> T) -> usize {
-        let adopted = std::mem::take(&mut self.adopted);
-        for &lease in &adopted {
-            if let Some(mut entry) = self.all.remove(&lease) {
-                entry.request = free(lease, entry.request);
-                entry.custody = Custody::Unreachable;
-                self.all.insert(lease, entry);
-            }
-        }
-        adopted.len()
     }
 
     /// Calls `expire` for each lease that is due, and drops the records that are too old or too
@@ -304,7 +262,6 @@ mod tests {
                 expiry_ns: lease,
                 is_record: false,
                 paid_ns: None,
-                custody: Custody::Issued,
             };
             book.insert(lease, entry);
         }
@@ -317,40 +274,5 @@ mod tests {
         assert!(book.remove(2).is_none());
         assert!(book.remove(3).is_some_and(|lease| lease.is_record));
         assert!(book.remove(3).is_none(), "a lease ends once");
-    }
-
-    // spec: slt-15
-    #[test]
-    fn only_open_adopted_leases_are_freed_and_they_stay_until_their_expiry() {
-        let mut book = LeaseBook::new(4, 4);
-        let kinds = [
-            (Custody::Issued, false),
-            (Custody::Adopted, false),
-            (Custody::Adopted, true),
-            (Custody::Adopted, false),
-        ];
-        for (lease, (custody, is_record)) in (1..).zip(kinds) {
-            let entry = Lease {
-                request: "held",
-                expiry_ns: 10,
-                is_record,
-                paid_ns: None,
-                custody,
-            };
-            book.insert(lease, entry);
-        }
-        book.remove(4);
-        assert_eq!(book.free_adopted(|_, _| "freed"), 1);
-        assert_eq!(book.free_adopted(|_, _| "freed twice"), 0);
-        let mut expired = Vec::new();
-        book.expire(10, |lease, entry| {
-            expired.push((lease, entry.request, entry.custody));
-            None
-        });
-        let expected = [
-            (1, "held", Custody::Issued),
-            (2, "freed", Custody::Unreachable),
-        ];
-        assert_eq!(expired, expected);
     }
 }

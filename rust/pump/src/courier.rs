@@ -45,11 +45,6 @@ pub trait Lessor {
     fn miss(&mut self, report: &Report);
     /// Takes over a lease, and returns whether there was room for it.
     fn adopt(&mut self, transfer: &Transfer) -> bool;
-    /// Frees the slots of the leases that it has taken over. It is called while a peer of version
-    /// 0.2 is up, since the releases that this peer receives would never come here.
-    fn free_adopted(&mut self);
-    /// Whether every lease has ended or expired.
-    fn is_idle(&self) -> bool;
     /// Sets all leases aside for a hand-over, and describes each. They keep their slots, but take
     /// no release.
     fn pack(&mut self) -> Vec<Transfer>;
@@ -69,9 +64,6 @@ pub enum Fate {
     Moved,
     /// No peer has taken the lease. It is saved for the next process, or charged its estimates.
     Stranded,
-    /// No peer has taken the lease, and a peer runs version 0.2. The next process may be of that
-    /// version too, which reads no saved leases, so the lease is charged its estimates.
-    RolledBack,
     /// A peer may hold it, but has not answered.
     Uncertain,
 }
@@ -92,12 +84,6 @@ impl Round<'_> {
 
     fn is_up(&mut self, member: u64) -> bool {
         self.peers().iter().any(|peer| peer.member == member)
-    }
-
-    /// Whether a peer runs version 0.2, which sends a release only to the lease's issuer.
-    fn has_earlier_peer(&mut self) -> bool {
-        let mut peers = self.peers().iter();
-        peers.any(|peer| peer.role == Some(LeaseRole::Earlier))
     }
 
     /// The peers that may have a lease, and take parcels.
@@ -161,10 +147,6 @@ impl Courier {
             self.seen.retain(|_, up_ns| now_ns < *up_ns + EXPECTED_NS);
             for peer in round.peers() {
                 self.seen.insert(peer.member, now_ns);
-            }
-            if round.has_earlier_peer() {
-                // That peer would never send the release of an adopted lease here. spec: slt-15
-                round.lessor.free_adopted();
             }
         }
         while let Some(arrival) = round.node.next_arrival() {

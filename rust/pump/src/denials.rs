@@ -101,9 +101,6 @@ impl Exchange {
             keys.mark_all(now_ms);
             self.started_ms = now_ms;
         }
-        // Releases up to 0.2 count a client with an overridden limit under another key. Requests
-        // must use that key while such a peer is present, and learn of the peer from this table.
-        keys.set_earlier_peer(node.has_earlier_peer());
         for entry in keys.take_urgent(&mut self.urgent_cursor, URGENT_PER_TURN) {
             if let Some(mut manual) = manual_of(&entry) {
                 // An operator has banned or exempted a key or a network. Only a key's text can be a

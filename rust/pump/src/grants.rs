@@ -31,7 +31,7 @@ use gabion_node::ownership::{Books, Event, ExactStatus, Ownership, Times};
 use gabion_node::{Node, Now, Renumbering, Waiter};
 use gabion_rule::RuleIdx;
 use gabion_table::in_flight::{Slot, Slots as _};
-use gabion_wire::{LeaseRole, Message, Release};
+use gabion_wire::{Message, Release};
 
 use crate::Pump;
 use crate::buckets::Member;
@@ -55,7 +55,7 @@ const STALL_NS: u64 = 250_000_000;
 /// begun at the start of that sleep, so the sleep counts towards [`STALL_NS`].
 const REST_MAX_NS: u64 = 50_000_000;
 
-/// What an adapter wants from the owners.
+/// What an adapter wants from its driver.
 #[derive(Clone, Debug)]
 pub enum Command {
     /// Sets the exact limiters, by their names on the wire, and how long requests wait.
@@ -72,17 +72,6 @@ pub enum Command {
     Report(Counter, Ending),
     /// Sets the slots that are shared with peers.
     Share(Option<InFlight>),
-    /// Under a new ticket, has a member end a lease at this cost. The pair is the member's id and
-    /// the lease. The ruling is [`Ruling::Unasked`] if the lease was open.
-    Settle(u64, (u64, u64), Option<u64>),
-}
-
-/// What an adapter wants from its driver. It extends [`Command`], which is released and so cannot
-/// grow.
-#[derive(Clone, Debug)]
-pub enum Instruction {
-    /// A command.
-    Command(Command),
     /// As [`Command::Ask`], with the nanoseconds within which the request must be ruled on.
     AskWithin(u64, Vec<Claim>, u64),
     /// The same, for a request that may wait in a queue.
@@ -113,8 +102,8 @@ pub struct Grants {
     slots: Option<InFlight>,
     /// How long a request waits for an owner's answer.
     timeout: Timeout,
-    /// The instructions that wait for the next turn.
-    commands: Vec<Instruction>,
+    /// The commands that wait for the next turn.
+    commands: Vec<Command>,
     courier: Courier,
     /// The slot that counts each *attempt*, by ticket and index. An attempt is an admitted request
     /// that will be charged by its response, which has yet to be reported.
@@ -138,29 +127,24 @@ pub struct Grants {
 impl Grants {
     /// Queues a command for the next turn.
     pub fn submit(&mut self, command: Command) {
-        self.commands.push(Instruction::Command(command));
-    }
-
-    /// Queues an instruction for the next turn.
-    pub fn instruct(&mut self, instruction: Instruction) {
-        match instruction {
+        match command {
             // The courier runs in `deliver`, and needs no turn of the protocol.
-            Instruction::Release(ticket, release) => {
+            Command::Release(ticket, release) => {
                 self.courier.releases.add(release, Some(ticket));
             }
-            instruction => self.commands.push(instruction),
+            command => self.commands.push(command),
         }
     }
 
-    /// Queues [`Instruction::Recall`], unless no request can be waiting.
+    /// Queues [`Command::Recall`], unless no request can be waiting.
     pub fn recall(&mut self) {
         if self.is_enabled() {
-            self.commands.push(Instruction::Recall);
+            self.commands.push(Command::Recall);
         }
     }
 
     /// Delivers releases and leases. Call it before each [`Grants::turn`]. Returns the results of
-    /// [`Instruction::Release`], by ticket.
+    /// [`Command::Release`], by ticket.
     pub fn deliver(
         &mut self,
         node: &mut Node,
@@ -172,26 +156,7 @@ impl Grants {
             None if self.is_enabled() => self.courier.listen(node),
             None => {}
         }
-        // A member without exact rules or slots has no channels to send these over.
-        if !self.is_enabled() {
-            self.courier.releases.for_channels.clear();
-        }
-        let releases = &mut self.courier.releases;
-        // Members of version 0.2 take a lease's release only over their channel. The lease doubles
-        // as the message's id, by which `on_event` matches the answer. A request that no upstream
-        // has received (`is_unserved`) costs 0 unless its report has a cost.
-        for release in releases.for_channels.drain(..) {
-            let message = Message::Settle {
-                id: release.lease,
-                lease: release.lease,
-                cost: release
-                    .report
-                    .cost
-                    .or(release.report.is_unserved.then_some(0)),
-            };
-            self.ownership.send(release.issuer, message);
-        }
-        let results = releases.results.drain(..);
+        let results = self.courier.releases.results.drain(..);
         Vec::from_iter(results.map(|(ticket, was_known)| settled(ticket, was_known)))
     }
 
@@ -280,16 +245,20 @@ impl Grants {
             m: Member { table, node, now },
             has_watched: false,
         };
-        let mut rulings = Vec::new();
         while let Some(event) = books.m.node.poll_channels() {
-            rulings.extend(self.on_event(event, now));
+            // More changes of a peer's slots are likely to follow.
+            if let (Event::Message(_, Message::Gauge { .. }), Some(slots)) =
+                (event, &mut self.slots)
+            {
+                slots.note_activity(now.mono_ns);
+            }
             self.ownership.handle(event, books, times);
         }
         let is_ready = self.is_ready && !self.is_leaving;
         self.ownership
             .set_ready(is_ready, books.m.node.is_opening_channels());
         for command in std::mem::take(&mut self.commands) {
-            rulings.extend(self.execute(command, books, times));
+            self.execute(command, books, times);
         }
         let ownership = &mut self.ownership;
         if let Some(slots) = &mut self.slots {
@@ -316,7 +285,7 @@ impl Grants {
             self.ping_ns = now.mono_ns + PING_NS;
             node.ping_successor();
         }
-        rulings.extend(ownership.take_rulings());
+        let rulings = ownership.take_rulings();
         self.release_deferred(node, now);
         self.recent = recent;
         self.follow_attempts();
@@ -350,84 +319,29 @@ impl Grants {
         !self.rules.is_empty() || self.slots.is_some()
     }
 
-    /// Handles the messages about leases. Returns the ruling on a [`Command::Settle`].
-    fn on_event(&mut self, event: Event, now: Now) -> Option<(u64, Vec<Ruling>)> {
-        match event {
-            // A *gauge* is the weight of a peer's slots for a key. More changes are likely to
-            // follow.
-            Event::Message(_, Message::Gauge { .. }) => {
-                self.slots.as_mut()?.note_activity(now.mono_ns);
-            }
-            // A peer asks this member to end one of its leases.
-            Event::Message(from, Message::Settle { id, lease, cost }) => {
-                let leases = self.slots.as_ref().and_then(|slots| slots.leases.as_ref());
-                let was_known = match leases {
-                    Some(leases) => leases.settle(lease, cost),
-                    None => false,
-                };
-                self.ownership
-                    .send(from, Message::Settled { id, was_known });
-            }
-            // The answer is for a release that the courier has sent, or else `id` is a ticket.
-            Event::Message(_, Message::Settled { id, was_known }) => {
-                let is_taken = self.courier.releases.on_settled(id, was_known);
-                if !is_taken {
-                    return Some(settled(id, was_known));
-                }
-            }
-            _ => {}
-        }
-        None
-    }
-
-    /// Passes an instruction to the protocol. Returns a ticket's ruling if that is known at once.
-    fn execute(
-        &mut self,
-        instruction: Instruction,
-        books: &mut dyn Books,
-        times: Times,
-    ) -> Option<(u64, Vec<Ruling>)> {
+    /// Passes a command to the protocol.
+    fn execute(&mut self, command: Command, books: &mut dyn Books, times: Times) {
         let ownership = &mut self.ownership;
-        let command = match instruction {
-            Instruction::Command(command) => command,
-            Instruction::AskWithin(ticket, claims, patience_ns) => {
-                ownership.ask_within((ticket, claims), patience_ns, books, times);
-                return None;
-            }
-            Instruction::Enqueue(waiter) => {
-                ownership.enqueue(&waiter, books, times);
-                return None;
-            }
-            Instruction::Recall => {
-                ownership.recall(books, times);
-                return None;
-            }
-            Instruction::CloseQueues(after_ns) => {
-                ownership.close_queues(times.mono_ns.saturating_add(after_ns));
-                return None;
-            }
-            Instruction::Run(grant, claim, attempt) => {
-                self.attempts.insert(grant, attempt);
-                ownership.run(grant, claim, books, times);
-                return None;
-            }
-            Instruction::Release(..) => return None, // the courier has taken it
-        };
         match command {
-            // `configure` has applied these.
-            Command::Configure(..) | Command::Share(_) => {}
+            // `configure` has applied the first two, and the courier has taken every release.
+            Command::Configure(..) | Command::Share(_) | Command::Release(..) => {}
             Command::Ask(ticket, claims) => ownership.ask(ticket, claims, books, times),
+            Command::AskWithin(ticket, claims, patience_ns) => {
+                ownership.ask_within((ticket, claims), patience_ns, books, times);
+            }
             Command::Hold(ticket, claims) => ownership.hold(ticket, &claims, books, times),
             Command::End(ticket, index, how) => ownership.end((ticket, index), how, books, times),
             Command::Report(counter, how) => ownership.report(counter, how, books, times),
-            Command::Settle(id, (member, lease), cost) => {
-                let is_sent = ownership.send(member, Message::Settle { id, lease, cost });
-                if !is_sent {
-                    return Some(settled(id, false));
-                }
+            Command::Enqueue(waiter) => ownership.enqueue(&waiter, books, times),
+            Command::Recall => ownership.recall(books, times),
+            Command::CloseQueues(after_ns) => {
+                ownership.close_queues(times.mono_ns.saturating_add(after_ns));
+            }
+            Command::Run(grant, claim, attempt) => {
+                self.attempts.insert(grant, attempt);
+                ownership.run(grant, claim, books, times);
             }
         }
-        None
     }
 
     /// Applies the queued changes of rules and slots, and restarts the protocol and its channels if
@@ -437,20 +351,17 @@ impl Grants {
         let had_slots = self.slots.is_some();
         let mut has_other_rules = false;
         for command in &self.commands {
-            if let Instruction::Command(Command::Configure(rules, timeout)) = command {
+            if let Command::Configure(rules, timeout) = command {
                 has_other_rules |= *rules != self.rules;
                 self.rules.clone_from(rules);
                 self.timeout = *timeout;
-            } else if let Instruction::Command(Command::Share(slots)) = command {
+            } else if let Command::Share(slots) = command {
                 self.slots.clone_from(slots);
             }
         }
         if has_other_rules || had_slots != self.slots.is_some() {
-            // Peers of version 0.2 (`Earlier`) learn of new rules only when a channel opens, so
-            // with such a peer all channels restart. Otherwise they stay open. spec: exa-18
-            let mut roles = node.parcel_peers().into_iter().map(|peer| peer.role);
-            let has_earlier = roles.any(|role| role == Some(LeaseRole::Earlier));
-            self.is_started &= was_enabled && self.is_enabled() && !has_earlier;
+            // Channels that are open stay open. spec: exa-18
+            self.is_started &= was_enabled && self.is_enabled();
             if self.is_started {
                 self.ownership.set_rules(self.rules.clone());
             }

@@ -40,7 +40,7 @@ mod timeline;
 
 pub use counters::{Counters, Joined, LOCAL};
 pub use courier::{Fate, Lessor};
-pub use grants::{Command, Grants, Instruction};
+pub use grants::{Command, Grants};
 pub use limits::Tunables;
 pub use phase::{Connection, Phase, READY_AT_LAST_NS, READY_WITHOUT_PEERS_NS, Readiness};
 pub use pump::reload::Reload;

@@ -18,10 +18,6 @@ const POLL_NS: u64 = 1_000_000;
 /// The *leases* of a member: requests in flight that have an id, and that any member may be asked
 /// to end. spec: slt-9
 pub trait Leases: Send + Sync {
-    /// Ends a lease of this member, and charges `cost` in place of the estimated costs that the
-    /// request had reserved. Without a `cost`, the estimates are charged. Returns whether it was
-    /// open.
-    fn settle(&self, lease: u64, cost: Option<u64>) -> bool;
     /// Ends the leases that have expired.
     fn expire(&self, mono_ns: u64);
     /// Whether none is open.

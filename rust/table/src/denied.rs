@@ -69,9 +69,6 @@ const AT_DROPPED: usize = 2;
 const AT_MANUAL: usize = 3;
 /// Not 0 once the cache of limits has an entry.
 const AT_ANY_LIMIT: usize = 4;
-/// Not 0 while the cluster has a member of release 0.2 or earlier, which hashes an override's limit
-/// into its key.
-const AT_EARLIER_PEER: usize = 5;
 /// Rises with each change of a manual ban or exemption.
 const AT_MANUAL_CHANGES: usize = 6;
 /// Which networks are banned or exempt; 0 while there are none.

@@ -3,8 +3,7 @@
 //! Under `pace: exact`, one member *owns* each key. Another member sends it an *ask* for hits, gets
 //! a grant or a denial as the answer, and later releases the grant. Members also tell each other
 //! which limiters are exact and which members are owners. A *slot* is the weight that a request in
-//! flight holds on a key, a *gauge* is the sum of one member's slots for a key, and a *lease* names
-//! the slots of one request in gabiond.
+//! flight holds on a key, and a *gauge* is the sum of one member's slots for a key.
 //!
 //! These messages must arrive in order, so each section is a [`Segment`] of a numbered stream, and
 //! acknowledges the stream in the other direction. A message is a tag byte and its fields. spec:
@@ -42,10 +41,6 @@ mod tag {
     pub(super) const GAUGE: u8 = 20;
     pub(super) const CONFIRM: u8 = 22;
     pub(super) const CONFIRM_REPLY: u8 = 23;
-    pub(super) const SETTLE: u8 = 24;
-    pub(super) const SETTLE_WITH_COST: u8 = 25;
-    pub(super) const SETTLED: u8 = 26;
-    pub(super) const SETTLED_KNOWN: u8 = 27;
 }
 
 /// A part of the ordered stream of messages from one member to another.
@@ -65,7 +60,7 @@ pub struct Segment {
     pub messages: Vec<Message>,
 }
 
-/// A message about ownership, a grant, a gauge or a lease.
+/// A message about ownership, a grant or a gauge.
 ///
 /// A *limiter* is a rule's set of counters, and a `counter` is a limiter's name with a key. The
 /// `id` of an ask is chosen by the asking member, and later messages about that ask repeat it.
@@ -138,15 +133,6 @@ pub enum Message {
         token: u64,
         is_reply: bool,
     },
-    /// Asks the receiver to end one of its leases, with the request's real `cost` if that is known.
-    /// `id` is repeated in the reply.
-    Settle {
-        id: u64,
-        lease: u64,
-        cost: Option<u64>,
-    },
-    /// The reply to [`Message::Settle`]. `was_known` says whether the sender had the lease.
-    Settled { id: u64, was_known: bool },
 }
 
 impl Segment {
@@ -198,8 +184,6 @@ impl Message {
             Message::Ask { held, until, .. } => tag::ASK + 2 * until.min(3) + u8::from(held),
             Message::Gauge { .. } => tag::GAUGE,
             Message::Confirm { is_reply, .. } => tag::CONFIRM + u8::from(is_reply),
-            Message::Settle { cost, .. } => tag::SETTLE + u8::from(cost.is_some()),
-            Message::Settled { was_known, .. } => tag::SETTLED + u8::from(was_known),
         }
     }
 
@@ -209,7 +193,7 @@ impl Message {
             Message::Ping | Message::Greeted | Message::Synced => {}
             Message::Rule(name) => out.u64(name),
             Message::Added(member) | Message::Removed(member) => out.u64(member),
-            Message::Full(id) | Message::Ended(id) | Message::Settled { id, .. } => out.varint(id),
+            Message::Full(id) | Message::Ended(id) => out.varint(id),
             Message::Answer {
                 id,
                 used,
@@ -244,13 +228,6 @@ impl Message {
             Message::Confirm { counter, token, .. } => {
                 write_counter(counter, out);
                 out.varint(token);
-            }
-            Message::Settle { id, lease, cost } => {
-                out.u64(lease);
-                out.varint(id);
-                if let Some(cost) = cost {
-                    out.varint(cost);
-                }
             }
         }
     }
@@ -296,20 +273,6 @@ impl Message {
                 counter: read_counter(input)?,
                 token: input.varint()?,
                 is_reply: tag == tag::CONFIRM_REPLY,
-            },
-            tag::SETTLE => Message::Settle {
-                lease: input.u64(BAD)?,
-                id: input.varint()?,
-                cost: None,
-            },
-            tag::SETTLE_WITH_COST => Message::Settle {
-                lease: input.u64(BAD)?,
-                id: input.varint()?,
-                cost: Some(input.varint()?),
-            },
-            tag::SETTLED | tag::SETTLED_KNOWN => Message::Settled {
-                id: input.varint()?,
-                was_known: tag == tag::SETTLED_KNOWN,
             },
             _ => return Err(BAD),
         })
@@ -361,19 +324,17 @@ mod tests {
             let fields: &[&[u8]] = match tag {
                 1..=3 => &[],
                 4..=6 => &[&name],
-                7 | 8 | 26 | 27 => &[&big],
+                7 | 8 => &[&big],
                 9 => &[&big, &big, &big, &big],
                 10 | 11 => &[&name, &key.to_bytes(), &big, &big, &small, &small, &small],
                 20 => &[&name, &small],
                 22 | 23 => &[&name, &key.to_bytes(), &big],
-                24 => &[&name, &big],
-                25 => &[&name, &big, &big],
                 _ => &[&name, &key.to_bytes(), &big, &small, &small],
             };
             [[1, 2, 3, 4, tag].as_slice(), &fields.concat()].concat()
         };
         let mut kinds = std::collections::BTreeSet::new();
-        for body in (1..=20).chain(22..=27).map(body) {
+        for body in (1..=20).chain(22..=23).map(body) {
             let segment = Segment::decode(&body).unwrap();
             assert_eq!(segment.messages[0].bytes(), body.len() - 4);
             let mut buf = [0; MAX_FRAME_BYTES];
@@ -389,7 +350,7 @@ mod tests {
             assert!(kinds.insert(segment.messages[0]));
         }
         assert!(
-            [0, 21, 28]
+            [0, 21, 24, 28]
                 .iter()
                 .all(|tag| Segment::decode(&body(*tag)).is_err())
         );

@@ -17,12 +17,9 @@ use crate::limits::{
 };
 use crate::varint::{Cursor, Sink};
 
-/// Layout 1 (high nibble), revision 0 (low nibble). A reader accepts any revision of its own
+/// Layout 1 (high nibble), revision 1 (low nibble). A reader accepts any revision of its own
 /// layout. spec: wire-10
-pub const VERSION: u8 = 0x10;
-/// Revision 1 of the same layout: the sender exchanges [`crate::Status`] sections. Release 0.1
-/// sends revision 0. spec: wire-90
-pub const VERSION_WITH_STATUS: u8 = 0x11;
+pub const VERSION: u8 = 0x11;
 
 /// Flag: a trailer (key id and MAC) ends the frame.
 pub const FLAG_SIGNED: u8 = 0x01;
@@ -49,7 +46,7 @@ const FLAGS_CRITICAL: u8 = 0xf0;
 /// The start of every frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Layout and revision; see [`VERSION`]. The writer clamps it to the versions it knows.
+    /// Layout and revision. This release sends [`VERSION`].
     pub version: u8,
     /// The caller sets [`FLAG_WANT_ACK`] and [`FLAG_SPARSE`], and the writer sets [`FLAG_SIGNED`].
     /// [`FLAG_INTRODUCTION`] follows from the receiver in a signed frame, and is otherwise the
@@ -73,7 +70,7 @@ pub struct Header {
 }
 
 impl Header {
-    /// A header for the first frame of a session, with revision 0 and no flags.
+    /// A header for the first frame of a session, with no flags.
     pub fn new(cluster: u32, node: u64, incarnation: u64, session: u32) -> Self {
         Header {
             version: VERSION,
@@ -162,7 +159,7 @@ pub(crate) fn split_header(bytes: &[u8]) -> Result<(Header, &[u8]), WireError> {
     }
     let mut c = Cursor::new(bytes);
     let version = c.u8(WireError::TooShort)?;
-    // Only the layout must be the same: 0x11 is accepted, and 0x20 is not.
+    // Only the layout must be the same: 0x12 is accepted, and 0x20 is not.
     if version >> 4 != VERSION >> 4 {
         return Err(WireError::BadVersion);
     }

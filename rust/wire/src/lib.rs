@@ -52,8 +52,7 @@ pub use error::{WireError, WriteError};
 pub use former::{FormerKey, read_former, write_former};
 pub use grants::{Message, Segment};
 pub use header::{
-    FLAG_INTRODUCTION, FLAG_SIGNED, FLAG_SPARSE, FLAG_WANT_ACK, Header, VERSION,
-    VERSION_WITH_STATUS, peek_header,
+    FLAG_INTRODUCTION, FLAG_SIGNED, FLAG_SPARSE, FLAG_WANT_ACK, Header, VERSION, peek_header,
 };
 pub use limits::MAX_FRAME_BYTES;
 pub use lookups::{LookupDigest, read_lookups, write_lookups};
@@ -64,10 +63,7 @@ pub use register::{EraEntry, FlagEntry};
 pub use replay::{ReplayWindow, SeqWindow};
 pub use section::{Section, SectionKind};
 pub use spread::{Spread, SpreadCounts, SpreadKeys, SpreadRow, WholeDigest, encode_spread};
-pub use status::{
-    LeaseRole, RELEASE, RELEASE_WITH_ALLOWLIST, RELEASE_WITH_CLIENTS, RELEASE_WITH_DETOURS,
-    RELEASE_WITH_NAMES, RELEASE_WITH_PERIODS, RELEASE_WITH_TENANTS, Status,
-};
+pub use status::{LeaseRole, OLDEST_RELEASE, RELEASE, RELEASE_WITH_ALLOWLIST, Status};
 pub use survey::{BusyKey, Question, Surveying};
 pub use tombstone::{KeyReset, Retirement, Tombstone};
 pub use writer::{FrameWriter, RowsWriter};

@@ -35,13 +35,9 @@ const LAST_ANSWER_TAG: u8 = 9;
 /// An entry that follows a release, and has its cost under one rule. Tags 10 to 15 are those of
 /// surveys and envelopes.
 const COST_TAG: u8 = 16;
-/// The first software release that reads [`COST_TAG`], as members number it in their status: 2 is
-/// release 0.4.
-const RELEASE_WITH_COSTS: u8 = 2;
 const BAD: WireError = WireError::BadSection;
 /// The name of a pseudo-entry in an offer. Its `hits` field holds the *plan* (the tier's rate) of
-/// the entry before it. Release 0.3 has no field for a plan, but takes this for a rule that it
-/// lacks, and so can still read offers and saved leases.
+/// the entry before it.
 const PLAN_NAME: u64 = 0;
 
 /// A caller's request to end a lease.
@@ -319,20 +315,6 @@ impl Parcel {
         }
         let length = out.finish().unwrap_or(0);
         buffer[..length].to_vec()
-    }
-
-    /// The form of this parcel for a member of an older software release; `None` if it can be sent
-    /// as it is. Release 0.3 cannot read the costs of single rules, so they are left out.
-    pub fn for_release(&self, release: u8) -> Option<Parcel> {
-        if release >= RELEASE_WITH_COSTS {
-            return None;
-        }
-        let mut parcel = self.clone();
-        let (Parcel::Release(stripped) | Parcel::Entrust(stripped)) = &mut parcel else {
-            return None;
-        };
-        stripped.report.costs.clear();
-        Some(parcel)
     }
 
     /// Decodes a section's body.

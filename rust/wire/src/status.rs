@@ -16,7 +16,6 @@ pub(crate) const STATUS_KIND: u8 = 16;
 
 /// A member's state. Each status replaces those in frames with lower sequence numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Status {
     /// Identifies the secret that counter keys are hashed with; 0 when unknown. Members with
     /// different secrets hash one client to different keys, and so cannot share its count.
@@ -36,53 +35,38 @@ pub struct Status {
     pub snapshot_wanted: u32,
     /// The number of the last snapshot that the receiver has acknowledged in full; 0 for none.
     pub snapshot_served: u32,
-    /// For how many more seconds the sender remembers having heard a member of the older protocol
-    /// revision 0. It tells new members that some counts come from that release.
-    pub legacy_for_s: u32,
     /// The sender is handing its counts over, and will stop.
     pub leaving: bool,
     /// The sender has rules with `pace: exact` or limits on requests in flight, and takes *grants*
     /// sections, which carry the messages of those.
     pub exact: bool,
     /// What the sender does with leases. Without `exact`, it is sent as 0.
-    lease_role: LeaseRole,
+    pub lease_role: LeaseRole,
     /// Changes when a reload changes the sender's *limiters* (its rules' sets of counters), so that
     /// peers send their lists of limiters again; 0 until the first such reload. It is unrelated to
-    /// the protocol's revision.
-    revision: u8,
-    /// See the method of this name.
-    release: u8,
-    has_stopped: bool,
+    /// the protocol's revision. spec: link-20
+    pub revision: u8,
+    /// The sender's software release: 0 for 0.2, 1 for 0.3, 2 for 0.4, 3 for 0.5, and 4 for later
+    /// ones.
+    pub release: u8,
+    /// Whether the sender counts no more hits, and its peers have all that it has counted.
+    /// spec: use-15
+    pub has_stopped: bool,
 }
 
-/// What this release sends as [`Status::release`]. Members compare a peer's number with the
-/// constants below before they use a feature with it.
+/// What this release sends as [`Status::release`].
 pub const RELEASE: u8 = 4;
 /// The first release that takes flags and exemptions from a peer without a gossip key.
 pub const RELEASE_WITH_ALLOWLIST: u8 = 4;
-/// The first release that replicates a customer's name when it counts the customer, so that usage
-/// exports can show the name.
-pub const RELEASE_WITH_NAMES: u8 = 3;
-/// The first release that takes envelopes, which carry frames through a third member when a link
-/// has failed. spec: wire-100
-pub const RELEASE_WITH_DETOURS: u8 = 2;
-/// The first release in which the member that grants a queued key's quota serves the key's
-/// *tenants* (the values of `fair_by`) in turn. spec: que-13
-pub const RELEASE_WITH_TENANTS: u8 = 2;
-/// The first release that replicates the counts of a fixed window after its end, for usage exports.
-pub const RELEASE_WITH_PERIODS: u8 = 2;
-/// The first release that enforces bans and exemptions of clients.
-pub const RELEASE_WITH_CLIENTS: u8 = 2;
+/// The oldest release with which this release shares limits, which is 0.5. spec: link-22
+pub const OLDEST_RELEASE: u8 = 3;
 
 /// What a member does with leases, the ids under which gabiond holds the slots of requests in
 /// flight. spec: slt-9
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LeaseRole {
-    /// It is of a release without the parcels section, which carries the messages about leases. It
-    /// may have leases.
-    #[default]
-    Earlier = 0,
     /// It has no leases.
+    #[default]
     Without = 1,
     /// It has leases, and takes parcels.
     Lessor = 2,
@@ -93,66 +77,28 @@ impl Status {
     /// varints, and the six optional bytes.
     pub const MAX_BYTES: usize = 3 + 4 + 3 * 10 + 3 * 5 + 6;
 
-    /// The sender's software release: 0 for 0.2, 1 for 0.3, 2 for 0.4, 3 for 0.5, and 4 for later
-    /// ones. spec: rule-37
-    pub fn release(&self) -> u8 {
-        self.release
-    }
-
-    /// Sets [`Self::release`].
-    pub fn set_release(&mut self, release: u8) {
-        self.release = release;
-    }
-
-    /// Whether the sender counts no more hits, and its peers have all that it has counted.
-    /// spec: use-15
-    pub fn has_stopped(&self) -> bool {
-        self.has_stopped
-    }
-
-    /// Sets [`Self::has_stopped`].
-    pub fn set_stopped(&mut self, has_stopped: bool) {
-        self.has_stopped = has_stopped;
-    }
-
-    /// What the sender does with leases.
-    pub fn lease_role(&self) -> LeaseRole {
-        self.lease_role
-    }
-
-    /// Sets [`Self::lease_role`].
-    pub fn set_lease_role(&mut self, role: LeaseRole) {
-        self.lease_role = role;
-    }
-
-    /// The revision of the sender's limiters. It is 0 until a reload changes them, and for earlier
-    /// releases. spec: link-20
-    pub fn revision(&self) -> u8 {
-        self.revision
-    }
-
-    /// Sets [`Self::revision`].
-    pub fn set_revision(&mut self, revision: u8) {
-        self.revision = revision;
-    }
-
     /// Bytes after the known fields belong to a later release and are ignored.
     pub(crate) fn read(body: &[u8]) -> Result<Status, WireError> {
         let mut body = Cursor::new(body);
+        let key_fingerprint = body.u32(WireError::BadSection)?;
+        let host_offset_ms = unzigzag(body.varint()?);
+        let clock_age_ms = body.varint()?;
+        let counts = body.varint()?;
+        let snapshot_wanted = body.varint_u32(WireError::BadSection)?;
+        let snapshot_served = body.varint_u32(WireError::BadSection)?;
+        let _reserved = body.varint()?;
         Ok(Status {
-            key_fingerprint: body.u32(WireError::BadSection)?,
-            host_offset_ms: unzigzag(body.varint()?),
-            clock_age_ms: body.varint()?,
-            counts: body.varint()?,
-            snapshot_wanted: body.varint_u32(WireError::BadSection)?,
-            snapshot_served: body.varint_u32(WireError::BadSection)?,
-            legacy_for_s: body.varint_u32(WireError::BadSection)?,
+            key_fingerprint,
+            host_offset_ms,
+            clock_age_ms,
+            counts,
+            snapshot_wanted,
+            snapshot_served,
             leaving: body.u8(WireError::BadSection) == Ok(1),
             exact: body.u8(WireError::BadSection) == Ok(1),
             lease_role: match body.u8(WireError::BadSection) {
                 Ok(2) => LeaseRole::Lessor,
-                Ok(1) => LeaseRole::Without,
-                _ => LeaseRole::Earlier,
+                _ => LeaseRole::Without,
             },
             revision: body.u8(WireError::BadSection).unwrap_or(0),
             release: body.u8(WireError::BadSection).unwrap_or(0),
@@ -184,16 +130,17 @@ impl FrameWriter<'_> {
             out.varint(status.counts);
             out.varint(u64::from(status.snapshot_wanted));
             out.varint(u64::from(status.snapshot_served));
-            out.varint(u64::from(status.legacy_for_s));
+            // Release 0.5 counts token buckets twice while this reserved field is not 0.
+            out.varint(0);
             let role = if status.exact {
-                status.lease_role
+                status.lease_role as u8
             } else {
-                LeaseRole::Earlier
+                0
             };
             let optional = [
                 status.leaving.into(),
                 status.exact.into(),
-                role as u8,
+                role,
                 status.revision,
                 status.release,
                 status.has_stopped.into(),
@@ -221,13 +168,11 @@ mod tests {
                 counts: u64::MAX - 1,
                 snapshot_wanted: u32::MAX,
                 snapshot_served: u32::MAX - 1,
-                legacy_for_s: u32::MAX - 2,
                 leaving: host_offset_ms < 0,
                 exact: host_offset_ms % 2 != 0,
                 lease_role: match host_offset_ms {
-                    1 => LeaseRole::Without,
                     i64::MAX => LeaseRole::Lessor,
-                    _ => LeaseRole::Earlier,
+                    _ => LeaseRole::Without,
                 },
                 revision: u8::from(host_offset_ms.unsigned_abs() > 1),
                 release: u8::from(host_offset_ms > 0),

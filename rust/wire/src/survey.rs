@@ -154,9 +154,6 @@ impl Surveying {
 
     /// The most bytes of an inquiry, and of one part of a reply.
     pub const BODY_BYTES_MAX: usize = PART_BYTES;
-    /// The first software release that answers inquiries, as members number it: 2 is release 0.4.
-    /// spec: srv-5
-    pub const RELEASE_WITH_INQUIRIES: u8 = 2;
 
     /// Splits a reply into parts that each fit a frame. One that is too long becomes empty.
     pub fn reply_parts(reply: &[u8]) -> Vec<Surveying> {

@@ -21,9 +21,7 @@ use gabion_rule::Key;
 use crate::auth::Auth;
 use crate::body::{Ack, Digest, Heard, Hello, LimitEntry, NotKept, Origin, Scope, parts_fit};
 use crate::error::WriteError;
-use crate::header::{
-    FLAG_INTRODUCTION, FLAG_SIGNED, FLAGS_OF_CALLER, Header, VERSION, VERSION_WITH_STATUS,
-};
+use crate::header::{FLAG_INTRODUCTION, FLAG_SIGNED, FLAGS_OF_CALLER, Header};
 use crate::limits::{MAX_FRAME_BYTES, MAX_PLACE, MAX_SECTIONS_PER_FRAME, TRAILER_BYTES};
 use crate::register::{EraEntry, FlagEntry};
 use crate::section::{Section, SectionKind};
@@ -84,12 +82,7 @@ impl<'b> FrameWriter<'b> {
             }
         }
         let mut sink = Sink::new(&mut buf[..end]);
-        Header {
-            version: header.version.clamp(VERSION, VERSION_WITH_STATUS),
-            flags,
-            ..*header
-        }
-        .write(&mut sink)?;
+        Header { flags, ..*header }.write(&mut sink)?;
         let at = sink.finish().ok_or(WriteError::Full)?;
         Ok(FrameWriter {
             buf,

@@ -181,15 +181,9 @@ impl Findings {
                 }
             }
         }
-        if let Some(peers) = listed(replies.lacking(Gap::EarlierRelease)) {
-            self.warnings.push(format!(
-                "the earlier release at {peers} cannot say whether its limits work, and ignores \
-                 bans of networks; look at it yourself, or finish the upgrade"
-            ));
-        }
     }
 
-    /// Reports peers that are silent, of an earlier release, or configured differently.
+    /// Reports peers that are silent, outdated or configured differently.
     fn of_peers(&mut self, gossip: &GossipStatus, survey: &Survey, replies: &Replies<Report>) {
         // Only the gravest of these three is reported. `problem` is the gossip thread's own
         // diagnosis of what has kept limits from being shared for some time.
@@ -210,12 +204,6 @@ impl Findings {
         if let Some(peers) = listed(peers_with(survey, Gap::OtherSecret)) {
             self.errors.push(format!(
                 "limits are not shared with {peers}; give all members the same counter secret"
-            ));
-        }
-        if let Some(peers) = listed(peers_with(survey, Gap::EarlierRelease)) {
-            self.warnings.push(format!(
-                "an earlier release runs at {peers}, and ignores bans and exemptions by hand; \
-                 finish the upgrade"
             ));
         }
         let rules = listed(gossip.differences.iter().map(|difference| &difference.rule));

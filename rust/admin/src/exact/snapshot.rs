@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use gabion_driver::{NamedCounts, read_leniently};
 use gabion_node::ownership::{ExactStatus, Owner};
-use gabion_node::{has_unfair_peer, waiters};
+use gabion_node::waiters;
 use gabion_pipeline::exact::Waited;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -31,8 +31,6 @@ pub struct ExactReport {
     pub limiters: BTreeMap<String, LimiterReport>,
     /// The requests that wait in each rule's queue.
     pub waiters: NamedCounts,
-    /// Whether a peer runs an earlier release, whose queues do not support `fair_by`.
-    pub has_unfair_peer: bool,
     /// The peers' reports of slots in use (gauges) that were dropped for lack of memory.
     pub dropped_gauges: u64,
     /// How often a peer has fallen silent, so that its keys moved.
@@ -92,7 +90,6 @@ pub fn json(status: &ExactStatus, waited: [u64; Waited::ALL.len()], timeout_ns: 
         owners: status.owners.iter().map(owner_report).collect(),
         limiters,
         waiters: NamedCounts(waiters.collect()),
-        has_unfair_peer: has_unfair_peer(status),
         dropped_gauges: status.dropped_gauges,
         peer_timeouts: status.peer_timeouts,
     };

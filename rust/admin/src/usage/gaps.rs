@@ -507,13 +507,7 @@ impl Gaps {
         for peer in &exports.peers_behind {
             let address = &peer.address;
             let (reason, text) = match peer.reason {
-                // Such a release withholds hits only at a period's end, so current usage has no
-                // gap.
-                Lag::EarlierRelease if self.end_ns.is_none() => continue,
-                Lag::EarlierRelease => (
-                    GapReason::EarlierRelease,
-                    "runs an earlier release, which keeps back the last hits of a period",
-                ),
+                Lag::EarlierRelease => (GapReason::EarlierRelease, "is older than release 0.5.0"),
                 // The peer handed over all its counts before it stopped.
                 _ if peer.has_stopped => continue,
                 _ if peer.through_unix_ms >= needed_ms => continue,

@@ -16,7 +16,6 @@ use gabion_rule::denied::Dated;
 use gabion_rule::manual::{Kind, Manual, REASON_BYTES_MAX, SECONDS_MAX};
 use gabion_rule::{DurationText, Key, KeyHasher, parse_duration_ns};
 use gabion_table::denied::DeniedKeys;
-use gabion_wire::RELEASE_WITH_CLIENTS;
 
 use super::commands::{Controller, reach_name, reach_text};
 use crate::keys::known::reason_of;
@@ -26,8 +25,6 @@ use crate::service::query::Query;
 use crate::service::{Admin, Response};
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// The first release that enforces bans and exemptions of keys, as gossip numbers releases.
-const RELEASE_WITH_KEYS: u8 = 1;
 
 /// A ban or an exemption that a command gives or lifts.
 #[derive(Clone, Copy)]
@@ -221,10 +218,6 @@ impl<'q> Decree<'q> {
 
 /// Adds the peers at which a command has no effect, or none yet. spec: ban-22
 fn name_exceptions(admin: &impl Admin, kind: Kind, noun: Noun, change: &mut ManualChange) {
-    let needed = match noun {
-        Noun::Key => RELEASE_WITH_KEYS,
-        Noun::Client => RELEASE_WITH_CLIENTS,
-    };
     let gossip = GossipStatus::read(&admin.summary().gossip);
     if kind == Kind::Exemption {
         change.earlier_release = gossip.peers_ignoring_exemptions().cloned().collect();
@@ -233,11 +226,11 @@ fn name_exceptions(admin: &impl Admin, kind: Kind, noun: Noun, change: &mut Manu
     // The status for usage exports already lists the peers that are down, old or under another
     // secret.
     for peer in gossip.exports.unwrap_or_default().peers_behind {
-        let list = match (peer.reason, peer.release) {
-            (Lag::Unreachable, _) => &mut change.unreachable,
-            (_, Some(release)) if release < needed => &mut change.earlier_release,
+        let list = match peer.reason {
+            Lag::Unreachable => &mut change.unreachable,
+            Lag::EarlierRelease => &mut change.earlier_release,
             // A key is hashed under the counter secret, but a network is not.
-            (Lag::OtherSecret, _) if noun == Noun::Key => &mut other_secret,
+            Lag::OtherSecret if noun == Noun::Key => &mut other_secret,
             _ => continue,
         };
         if !list.contains(&peer.address) {

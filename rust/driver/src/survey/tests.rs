@@ -111,7 +111,7 @@ fn each_peer_without_an_answer_is_named_with_the_reason() {
         Respondent::Member(2),
         Respondent::Member(3),
         Respondent::Down,
-        Respondent::Earlier,
+        Respondent::Outdated,
         Respondent::OtherSecret,
     ];
     let held = [None, Some(vec![busy(1, 5)]), None, Some(vec![busy(2, 5)])];
@@ -163,10 +163,12 @@ fn floods_of_callers_and_of_questions_cause_few_messages() {
 
 // spec: srv-5
 #[test]
-fn a_reply_arrives_whole_despite_a_loss_and_an_earlier_release_gets_no_inquiry() {
+fn a_reply_arrives_whole_despite_a_loss_and_an_outdated_peer_is_not_asked() {
     let [mut asker, mut peer] = <[(Surveyor, Carrier); 2]>::default();
-    let earlier = Respondent::WithoutInquiries(2);
-    asker.1.peers = vec![(addr(1), Respondent::Member(1)), (addr(2), earlier)];
+    asker.1.peers = vec![
+        (addr(1), Respondent::Member(1)),
+        (addr(2), Respondent::Outdated),
+    ];
     let calls = std::sync::atomic::AtomicU8::new(0);
     peer.0.set_responder(Some(Arc::new(Box::new(move |body, _| {
         let call = calls.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
@@ -181,10 +183,7 @@ fn a_reply_arrives_whole_despite_a_loss_and_an_earlier_release_gets_no_inquiry()
     for now_ns in (0..=4).map(|step| step * REPEAT_NS) {
         asker.0.turn(&mut asker.1, |_| None, now_ns);
         for (to, token, message) in std::mem::take(&mut asker.1.sent) {
-            if to == 2 {
-                assert!(matches!(message, Surveying::Question(_)));
-                continue;
-            }
+            assert_eq!(to, 1);
             let from = 0;
             peer.1.arrivals.push_back(SurveyArrival {
                 from,

@@ -13,12 +13,13 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
 use gabion_discovery::Health;
+use gabion_node::SourceStanding;
 use gabion_pump::{Connection, Counters, Phase};
 use gabion_wire::Origin;
 
 use super::Loop;
 use crate::clock::difference_ns;
-use crate::exports::{Circumstances, earlier_peers};
+use crate::exports::Circumstances;
 use crate::health::log_readiness;
 use crate::limits::{SNAPSHOT_EVERY_NS, SNAPSHOT_PER_RULE_NS};
 use crate::socket::Binder;
@@ -74,8 +75,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
 
     /// Exchanges customers' names between the adapter's store and the node, which replicates and
     /// saves them. The store also learns why usage may be incomplete: what the state file has lost,
-    /// and how many peers run a release that records no names. That number is unknown while counts
-    /// still arrive.
+    /// and whether counts still arrive.
     pub(super) fn exchange_billing(&mut self) {
         let persistence = self.kept.state.as_ref().map(|state| &state.persistence);
         let status = persistence.map_or_else(StateStatus::default, |found| found.status.clone());
@@ -86,10 +86,14 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             return;
         }
         let now = self.now();
+        let is_catching_up = self
+            .node
+            .sources(now)
+            .any(|source| source.standing == SourceStanding::CatchingUp);
         let circumstances = Circumstances {
             cluster_ns: now.cluster_ns,
             loss: status.loss(),
-            earlier_peers: earlier_peers(&self.node, now).filter(|_| !self.is_loading()),
+            has_counts: !is_catching_up && !self.is_loading(),
         };
         let mut billing = self
             .shared

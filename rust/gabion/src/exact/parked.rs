@@ -5,7 +5,7 @@
 //! that exchange into a future, for which `acquire` is the entry point.
 //!
 //! The request registers under a *ticket*, a number that is unique in this process, and sends the
-//! driver an instruction with that ticket. The driver's thread stores the rulings under the ticket
+//! driver a command with that ticket. The driver's thread stores the rulings under the ticket
 //! and wakes the task. If no answer comes, the claims *lapse*, which means that the request is
 //! decided from local counts.
 
@@ -20,7 +20,7 @@ use dashmap::DashMap;
 use gabion_admit::queue::Queueing;
 use gabion_driver::{ExactLink, monotonic_ns};
 use gabion_node::Waiter;
-use gabion_pump::{Command, Instruction};
+use gabion_pump::Command;
 use gabion_wire::Release;
 use tokio::time::{Timeout, timeout};
 
@@ -93,13 +93,13 @@ impl Parked {
         }
     }
 
-    /// Sends an instruction, and returns the wait for the rulings under its ticket. It is not
+    /// Sends a command, and returns the wait for the rulings under its ticket. It is not
     /// `async`, or every waiter would keep room for these arguments.
     fn ask(
         &self,
         link: &ExactLink,
         ticket: u64,
-        instruction: Instruction,
+        command: Command,
         timeout_ns: u64,
     ) -> Result<Timeout<Waiting<'_>>, Lapse> {
         // The request is registered first, since the driver may answer before it is polled.
@@ -108,7 +108,7 @@ impl Parked {
             parked: self,
             ticket,
         };
-        if !link.instruct(instruction) {
+        if !link.send(command) {
             return Err(Lapse::NoOwner);
         }
         Ok(timeout(Duration::from_nanos(timeout_ns), waiting))
@@ -164,7 +164,7 @@ impl Owners {
     // defines: que-9
     pub fn close_queues(&self, within: Duration) {
         if let Some(link) = self.link.get() {
-            link.instruct(Instruction::CloseQueues(nanoseconds(Some(within))));
+            link.send(Command::CloseQueues(nanoseconds(Some(within))));
         }
     }
 
@@ -223,8 +223,8 @@ impl Owners {
         // time.
         let patience_ns = nanoseconds(Some(with_margin(Duration::from_nanos(patience_ns))));
         let ask = match queueing {
-            None => Instruction::AskWithin(permit.ticket, claims.to_vec(), patience_ns),
-            Some(queueing) => Instruction::Enqueue(Box::new(Waiter {
+            None => Command::AskWithin(permit.ticket, claims.to_vec(), patience_ns),
+            Some(queueing) => Command::Enqueue(Box::new(Waiter {
                 ticket: permit.ticket,
                 claims: claims.to_vec(),
                 queueing,
@@ -252,12 +252,9 @@ impl Owners {
     ) -> Option<Option<bool>> {
         let link = self.link.get().filter(|link| !link.is_overloaded())?;
         let ticket = self.parked.tickets.fetch_add(1, Ordering::Relaxed);
-        let instruction = Instruction::Release(ticket, release);
+        let command = Command::Release(ticket, release);
         let timeout_ns = self.timeout.load().max_ns.min(nanoseconds(patience));
-        let wait = self
-            .parked
-            .ask(link, ticket, instruction, timeout_ns)
-            .ok()?;
+        let wait = self.parked.ask(link, ticket, command, timeout_ns).ok()?;
         let Ok(rulings) = wait.await else {
             return Some(None);
         };

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use gabion_driver::monotonic_ns;
-use gabion_pipeline::leases::{self, Custody, Lease};
+use gabion_pipeline::leases::{self, Lease};
 use gabion_rule::in_flight::Report;
 use gabion_wire::Release;
 
@@ -40,9 +40,6 @@ impl<P: Policy> Engine<P> {
             paid_ns: None,
             request: flight.into(),
             expiry_ns: monotonic_ns().saturating_add(life_ns),
-            // `Issued` is a lease of this member's own, as opposed to one taken over from a member
-            // that stopped.
-            custody: Custody::Issued,
         };
         shard.insert(lease, entry);
         let member = self.owners.member();

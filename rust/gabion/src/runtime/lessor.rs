@@ -99,7 +99,6 @@ impl<P: Policy> Lessor<P> {
             expiry_ns: monotonic_ns().saturating_add(adopted.expiry_ns - now_ns),
             is_record: adopted.is_record,
             paid_ns: adopted.paid_ns,
-            custody: adopted.custody,
         };
         shard.insert(transfer.lease, entry);
         true
@@ -147,38 +146,6 @@ impl<P: Policy> gabion_pump::Lessor for Lessor<P> {
         !Lease::is_foreign(transfer, engine.policy().ruleset()) && self.take_over(transfer)
     }
 
-    /// Frees the slots of the leases that this member has taken over. The driver calls it if a peer
-    /// runs release 0.2, which sends a release only to the member that issued the lease.
-    fn free_adopted(&mut self) {
-        let Some(engine) = self.engine.upgrade() else {
-            return;
-        };
-        let policy = engine.policy();
-        let slots = policy.ruleset().slots();
-        let mut requests = 0;
-        for mut shard in engine.leases.shards() {
-            requests += shard.free_adopted(|_, request| {
-                let mut flight = request.into_flight();
-                flight.life.expire(slots);
-                flight.send_endings(slots);
-                flight.into()
-            });
-        }
-        if requests > 0 {
-            tracing::warn!(
-                event = "slots_abandoned",
-                requests,
-                "{requests} requests of a member that has stopped no longer hold slots, since a \
-                 peer of release 0.2 cannot deliver their releases; those that get none are \
-                 charged their estimates when they expire"
-            );
-        }
-    }
-
-    fn is_idle(&self) -> bool {
-        gabion_pump::Leases::is_empty(self)
-    }
-
     /// Sets all leases aside in `packed`, and describes each for a peer. They keep their slots
     /// until `unpack`.
     fn pack(&mut self) -> Vec<Transfer> {
@@ -206,9 +173,7 @@ impl<P: Policy> gabion_pump::Lessor for Lessor<P> {
     /// Disposes of packed leases by their `fate`, and frees their slots here.
     ///
     /// `Moved` means that a peer has them. `Stranded` means that no peer took them, so they are
-    /// saved. `RolledBack` is the same while a peer runs release 0.2. The next process may be of
-    /// that release too, which reads no saved leases, so they are not saved. `Uncertain` means that
-    /// a peer may have them, but has not answered.
+    /// saved. `Uncertain` means that a peer may have them, but has not answered.
     fn unpack(&mut self, transfers: &[Transfer], fate: Fate) {
         if transfers.is_empty() {
             return;
@@ -265,7 +230,6 @@ impl<P: Policy> gabion_pump::Lessor for Lessor<P> {
         }
         let consequence = match fate {
             Fate::Stranded => "no peer or state file took them, so their estimates were charged",
-            Fate::RolledBack => "release 0.2 cannot take them, so their estimates were charged",
             _ => "the peer that was to take them did not answer, so their costs may be lost",
         };
         tracing::warn!(
@@ -286,14 +250,8 @@ impl<P: Policy> gabion_pump::Lessor for Lessor<P> {
     }
 }
 
-/// The trait through which the driver expires leases, and ends one by a cost alone, without a full
-/// report.
+/// The trait through which the driver expires leases.
 impl<P: Policy> gabion_pump::Leases for Lessor<P> {
-    fn settle(&self, lease: u64, cost: Option<u64>) -> bool {
-        let engine = self.engine.upgrade();
-        engine.is_some_and(|engine| engine.end_here(lease, &Report::costing(cost)))
-    }
-
     fn expire(&self, mono_ns: u64) {
         if let Some(engine) = self.engine.upgrade() {
             engine.expire_leases(mono_ns);

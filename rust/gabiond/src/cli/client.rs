@@ -40,10 +40,6 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 /// The largest response body that is read.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 
-const URL_WOULD_BE_LOGGED: &str = "nothing was done: this member takes a key only in the URL, \
-    where a credential would be logged. Upgrade it, have its proxy pass the Gabion-Query header, \
-    or give the key as a list shows it without the token, which ends in #ID";
-
 /// The address of a member's admin server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
@@ -263,37 +259,20 @@ impl Member {
         Err(self.refused(response.status().as_u16(), response.body()))
     }
 
-    /// Sends a query, and keeps its keys out of the URL if the member allows that.
+    /// Sends a query, and keeps its keys out of the URL.
     ///
     /// A private query travels in the `Gabion-Query` header, and the URL only says so. A member
     /// refuses that URL without the header, so a proxy that drops the header cannot widen a
-    /// command. After a refusal the query is repeated in the URL, unless a credential could then
-    /// reach an access log.
+    /// command.
     // spec: ban-23
     fn ask(&self, method: Method, query: &Query) -> Result<Value, ClientError> {
-        if query.is_private() {
+        let response = if query.is_private() {
             let path = format!("{}?{QUERY_IN_HEADER}", query.path);
-            let response = self.request(method.clone(), &path, Some(&query.parameters))?;
-            // A release without that header refuses the URL's `query` parameter in these words.
-            let is_earlier_release =
-                response.status() == 400 && response.body().contains("`query` is not known");
-            if !is_earlier_release {
-                return self.parsed(&self.body_of(response)?);
-            }
-            if query.has_credential && !self.is_unlogged(&response) {
-                return Err(self.refused(400, URL_WOULD_BE_LOGGED));
-            }
-        }
-        self.parsed(&self.body_of(self.request(method, &query.url(), None)?)?)
-    }
-
-    /// Whether a response comes straight from gabiond's or the Envoy module's own listener, which
-    /// has no access log. That listener sends no `Server` or `Via` header, unlike nginx and most
-    /// proxies. TLS, a path prefix or a login may mean a proxy, so those count as logged.
-    fn is_unlogged(&self, response: &Response<String>) -> bool {
-        let headers = response.headers();
-        let is_plain = !self.url.https && self.url.prefix.is_empty() && self.url.login.is_none();
-        is_plain && !headers.contains_key("server") && !headers.contains_key("via")
+            self.request(method, &path, Some(&query.parameters))?
+        } else {
+            self.request(method, &query.url(), None)?
+        };
+        self.parsed(&self.body_of(response)?)
     }
 
     /// Reads a page. Returns it as `T`, and also as raw JSON, which keeps any fields that `T`

@@ -123,10 +123,6 @@ impl Manual {
             Ok(reply) => return Ok(reply),
             Err(error) => error,
         };
-        // The admin API words an unknown parameter like this.
-        if error.contains("` is not known") {
-            return Err("this member runs an earlier release, which knows only keys".to_owned());
-        }
         // A refusal that a confirmation can overcome ends in this hint. The text after its HTTP
         // status says what the risk is.
         let Some(doubt) = error.strip_suffix(CONFIRM_HINT) else {

@@ -137,6 +137,7 @@ impl Membership {
             return Ok(false);
         };
         peer.window.accept(header)?;
+        link.status.is_absent = header.version < gabion_wire::VERSION;
         link.rx.received(header.seq, header.wants_ack(), now, &cx.t);
         self.heard(link_id, cx);
         Ok(true)
@@ -160,13 +161,11 @@ impl Membership {
         self.flood.admits(from, listed, cx.now.mono_ns)
     }
 
-    /// A header from this member. Its version tells peers that this member sends a status, which
-    /// release 0.1 does not, and its send time lets them compare clocks.
+    /// A header from this member. Its send time lets peers compare clocks.
     fn header(&self, seq: u64, flags: u8, cx: &Context) -> Header {
         let sent_at_us = cx.now.cluster_ns / 1_000;
         let base = Header::new(self.cluster, cx.me.node, cx.me.incarnation, self.session);
         Header {
-            version: gabion_wire::VERSION_WITH_STATUS,
             flags,
             seq,
             sent_at_us,

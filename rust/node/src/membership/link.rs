@@ -105,12 +105,14 @@ pub(crate) struct Exchange {
     /// The peer's latest status, and the sequence number of its frame.
     pub(super) received: Option<Status>,
     pub(super) received_seq: u64,
+    /// Whether the peer's frames have a revision of the wire format that sends no status.
+    pub(super) is_absent: bool,
     /// The digests of the peer's lookups, which came with that status.
     pub(crate) lookups: Vec<gabion_wire::LookupDigest>,
 }
 
 impl Exchange {
-    /// The peer's latest status; `None` before the first, and for an older release.
+    /// The peer's latest status; `None` before the first.
     pub(crate) fn peer(&self) -> Option<&Status> {
         self.received.as_ref()
     }
@@ -464,9 +466,18 @@ impl Link {
         self.peer.as_ref().map(|peer| peer.session)
     }
 
-    /// The release number in the peer's status, which is 0 up to release 0.2.
+    /// The release number in the peer's status.
     pub(crate) fn release(&self) -> Option<u8> {
-        self.status.peer().map(Status::release)
+        self.status.peer().map(|status| status.release)
+    }
+
+    /// Whether the peer is older than release 0.5. Such a peer would share token buckets, slots and
+    /// queues wrongly, so it counts as unreachable, and the driver reports an error. spec: link-22
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.status.is_absent
+            || self
+                .release()
+                .is_some_and(|release| release < gabion_wire::OLDEST_RELEASE)
     }
 
     /// Forgets which limiters the peer has, since it lists them again after a restart or a reload.
@@ -480,13 +491,6 @@ impl Link {
     pub(crate) fn hears_us(&self, now_ns: u64, t: &Tunables) -> bool {
         let since = self.tx.acked_at_ns.max(self.up_since_ns().unwrap_or(0));
         now_ns.saturating_sub(since) < t.idle_heartbeat_ns * self.slow * 5 / 2 + t.rto_max_ns
-    }
-
-    /// Whether the peer may be sent *archives*, the merged counts of departed members. Members of
-    /// wire revision 0, which send no status, would count an archive on top of the counts that it
-    /// replaces. spec: rep-22
-    pub(crate) fn takes_archives(&self) -> bool {
-        self.status.peer().is_some()
     }
 
     /// Whether to send periodic hellos: a configured peer is down or has not verified this session.

@@ -23,13 +23,8 @@ use crate::api::{LimiterSpec, Note};
 use crate::context::Context;
 use crate::frame::Plan;
 use crate::limiters::Limiters;
-use crate::limits::SECOND;
 use crate::membership::Membership;
 use crate::membership::link::Link;
-
-/// How long a member of wire revision 0 is remembered at least, and how often that is renewed.
-const LEGACY_MEMORY_NS: u64 = 600 * SECOND;
-const LEGACY_RENEW_NS: u64 = 60 * SECOND;
 
 /// How a peer's status relates to its last one.
 pub(crate) struct StatusChange {
@@ -40,21 +35,9 @@ pub(crate) struct StatusChange {
 }
 
 impl Membership {
-    /// Whether this member or a peer has lately heard a member of wire revision 0 (release 0.1).
-    pub(crate) fn has_legacy_peer(&self, cx: &Context) -> bool {
-        let legacy = &self.legacy;
-        cx.now.mono_ns < legacy.heard_until_ns.max(legacy.reported_until_ns)
-    }
-
-    /// Records a frame of wire revision 0. The status reports that for 10 to 11 minutes, so that a
-    /// member which joins at the end of a rolling upgrade learns that some counts come from the
-    /// older release. The extra minute avoids a new status for every such frame. spec: link-19
-    pub(crate) fn on_legacy_frame(&mut self, cx: &mut Context) {
-        let until_ns = cx.now.mono_ns + LEGACY_MEMORY_NS;
-        if self.legacy.heard_until_ns < until_ns {
-            self.legacy.heard_until_ns = until_ns + LEGACY_RENEW_NS;
-            self.announce_status(cx);
-        }
+    /// Whether the peer counts keys as this member does, so that the two can share limits.
+    pub(crate) fn is_compatible(&self, link: &Link) -> bool {
+        !link.is_outdated() && !self.has_other_secret(link)
     }
 
     pub(crate) fn set_key_fingerprint(&mut self, fingerprint: u32, cx: &mut Context) {
@@ -95,19 +78,16 @@ impl Membership {
         link_id: usize,
         plan: &mut Plan,
         bytes: usize,
-        cx: &Context,
     ) -> Option<Status> {
         let link = self.links.get_mut(link_id)?;
         if !link.status.owed || !plan.take(bytes) {
             return None;
         }
         link.status.owed = false;
-        let mut status = Status::default();
-        status.key_fingerprint = self.key_fingerprint;
-        // Only what this member heard itself is passed on, so a report cannot circulate for ever.
-        let legacy_ns = self.legacy.heard_until_ns.saturating_sub(cx.now.mono_ns);
-        status.legacy_for_s = u32::try_from(legacy_ns / SECOND).unwrap_or(u32::MAX);
-        Some(status)
+        Some(Status {
+            key_fingerprint: self.key_fingerprint,
+            ..Status::default()
+        })
     }
 
     /// Compares a peer's limit digests with this member's, and warns about differences.
@@ -163,16 +143,15 @@ impl Membership {
             let differences = std::mem::take(&mut link.differences);
             let enforces = std::mem::take(&mut link.enforces);
             // A shared limiter has this member's digest, unless `differing` overwrites that with
-            // the peer's. `not_here` adds the limiters that only the peer has. With `false`,
-            // `listed_name` gives the current wire name, and not that of release 0.1.
+            // the peer's. `not_here` adds the limiters that only the peer has.
             let mut digests = BTreeMap::new();
             for (index, is_shared) in (0..limiters.len()).zip(enforces) {
                 if is_shared {
-                    digests.insert(limiters.listed_name(index, false), limiters[index].digest);
+                    digests.insert(limiters.listed_name(index), limiters[index].digest);
                 }
             }
             for (limiter, digest) in differences.differing {
-                digests.insert(limiters.listed_name(limiter.into(), false), digest);
+                digests.insert(limiters.listed_name(limiter.into()), digest);
             }
             digests.extend(differences.not_here);
             let entries = digests
@@ -197,22 +176,20 @@ impl Membership {
         cx: &Context,
     ) -> Option<StatusChange> {
         let link = self.links.get_mut(link_id)?;
-        let revision = link.status.peer().map(|last| last.revision());
+        let revision = link.status.peer().map(|last| last.revision);
         if !link.status.receive(seq, status) {
             return None;
         }
         link.status.lookups = lookups;
         let change = StatusChange {
             is_first: revision.is_none(),
-            has_reloaded: revision.is_some_and(|last| last != status.revision()),
+            has_reloaded: revision.is_some_and(|last| last != status.revision),
         };
         if change.has_reloaded {
             link.forget_limiters();
         }
-        let until_ns = cx.now.mono_ns + u64::from(status.legacy_for_s) * SECOND;
-        self.legacy.reported_until_ns = self.legacy.reported_until_ns.max(until_ns);
         // The peer has handed over all its counts, and will count no more.
-        if status.has_stopped() {
+        if status.has_stopped {
             self.on_stop(link_id, cx);
         }
         Some(change)

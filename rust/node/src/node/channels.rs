@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
 use gabion_rule::{Key, RuleIdx};
-use gabion_wire::{Message, Origin, RELEASE_WITH_TENANTS, Segment, origin_weight};
+use gabion_wire::{Message, Origin, Segment, origin_weight};
 
 use crate::api::Now;
 use crate::channel::{Channel, Env};
@@ -239,13 +239,6 @@ const SETTLE_NS: u64 = SECOND;
 /// How long a peer that fell silent is suspected of admitting requests, before it counts as down.
 const SUSPECT_NS: u64 = 10 * SECOND;
 
-/// Whether a link's peer is of a release that serves queued requests in order of arrival, and so
-/// ignores `fair_by`, the option that serves groups of requests in turn.
-fn is_unfair(link: &Link) -> bool {
-    let release = link.release();
-    link.is_up() && release.is_some_and(|release| release < RELEASE_WITH_TENANTS)
-}
-
 /// Whether a link has been up for long enough that its channel should be open.
 fn has_settled(link: &Link, now: Now) -> bool {
     link.is_up()
@@ -264,7 +257,7 @@ impl Node {
     fn channel_peer(&self, link: &Link) -> Option<u64> {
         let is_fit = link.is_up()
             && link.status().peer().is_some_and(|status| status.exact)
-            && !self.membership.has_other_secret(link);
+            && self.membership.is_compatible(link);
         if !is_fit {
             return None;
         }
@@ -409,7 +402,6 @@ impl Node {
             dropped_gauges: ownership.dropped_gauges(),
             peer_timeouts,
             waiters: ownership.waiters(),
-            has_unfair_peer: self.has_legacy_peer() || self.staying_links().any(is_unfair),
         }
     }
 

@@ -13,17 +13,16 @@
 //! A *link* is the state for one peer address. Envelopes travel as *parcels*, single messages that
 //! go out in a link's next frame. `touch` updates a link's deadline, so that it sends them at once.
 
-use gabion_wire::{Envelope, Parcel, Piece, RELEASE_WITH_DETOURS, peek_header};
+use gabion_wire::{Envelope, Parcel, Piece, peek_header};
 
 use crate::membership::address::address_hash;
 use crate::membership::link::Link;
 use crate::node::Node;
 use crate::node::receive::Path;
 
-/// Whether the peer is up, and its release understands envelopes.
+/// Whether the peer is up, and has said which release it runs.
 fn takes_envelopes(link: &Link) -> bool {
-    let status = link.status().peer();
-    link.is_up() && status.is_some_and(|status| status.release() >= RELEASE_WITH_DETOURS)
+    link.is_up() && link.status().peer().is_some() && !link.is_outdated()
 }
 
 /// Whether the peer has announced that it keeps channels.

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use gabion_admit::period::Priority;
 use gabion_rule::limits::MAX_WINDOW_NS;
 use gabion_rule::{Key, RuleIdx};
-use gabion_wire::{FormerKey, RELEASE_WITH_PERIODS};
+use gabion_wire::FormerKey;
 
 use crate::api::{Count, Input, Now};
 use crate::limits::SECOND;
@@ -52,8 +52,7 @@ pub const LOSS_MARK: Key = Key {
 pub enum SourceStanding {
     /// It has all that the peer had published by its last frame.
     Current,
-    /// Like `Current`, but the peer's release does not publish what it counts at the very end of a
-    /// period.
+    /// The peer is older than release 0.5.
     EarlierRelease,
     /// The link is up, and counts are still arriving.
     CatchingUp,
@@ -74,8 +73,6 @@ pub struct Source {
     pub node: Option<u64>,
     /// Whether this member has its counts.
     pub standing: SourceStanding,
-    /// The release number in its status; 0 without one.
-    pub release: u8,
     /// Whether discovery lists it.
     pub is_listed: bool,
     /// Whether its link is up.
@@ -167,7 +164,6 @@ impl Node {
             addr: link.addr(),
             node: link.node(),
             standing: self.standing_of(link, now),
-            release: link.release().unwrap_or(0),
             is_listed: link.is_configured(),
             is_up: link.is_up(),
             silent_ns: now.mono_ns.saturating_sub(link.last_in_ns()),
@@ -182,10 +178,10 @@ impl Node {
             SourceStanding::Unreachable
         } else if self.membership.has_other_secret(link) {
             SourceStanding::OtherSecret
+        } else if link.is_outdated() {
+            SourceStanding::EarlierRelease
         } else if !link.is_caught_up() || self.replication.is_catching_up() {
             SourceStanding::CatchingUp
-        } else if link.release().unwrap_or(0) < RELEASE_WITH_PERIODS {
-            SourceStanding::EarlierRelease
         } else {
             SourceStanding::Current
         }

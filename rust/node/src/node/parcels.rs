@@ -128,13 +128,10 @@ const LACKING_MAX: usize = 64;
 pub enum Respondent {
     /// It can, under this member id.
     Member(u64),
-    /// It can, but its release does not know the later kind of survey message, the *inquiry*. It
-    /// would drop the other parcels in a frame that has one.
-    WithoutInquiries(u64),
     /// Its link is down.
     Down,
-    /// Its release has no surveys.
-    Earlier,
+    /// It is older than release 0.5.
+    Outdated,
     /// It counts under another secret, so its keys mean nothing here.
     OtherSecret,
 }
@@ -180,7 +177,7 @@ impl Node {
                 Some(Peer {
                     member: origin_weight(link.origin()?),
                     // `exact` says that the peer has exact rules or concurrency slots.
-                    role: status.exact.then(|| status.lease_role()),
+                    role: status.exact.then_some(status.lease_role),
                     is_leaving: status.leaving,
                 })
             })
@@ -198,11 +195,7 @@ impl Node {
         let Some(link_id) = link.map(Link::id) else {
             return;
         };
-        // A peer of an earlier release may need the parcel in an earlier form.
-        let release = link.and_then(Link::release);
-        let earlier = release.and_then(|release| parcel.for_release(release));
-        self.parcels
-            .push(link_id, earlier.as_ref().unwrap_or(parcel));
+        self.parcels.push(link_id, parcel);
         self.touch(link_id);
     }
 
@@ -230,10 +223,10 @@ impl Node {
         self.parcels.arrivals.pop_front()
     }
 
-    /// The links that are up, and whose peers hash keys with the same secret as this member.
+    /// The links that are up, and whose peers are compatible with this member.
     fn reachable_links(&self) -> impl Iterator<Item = &Link> {
         let links = self.membership.links().live();
-        links.filter(|link| !self.membership.has_other_secret(link))
+        links.filter(|link| self.membership.is_compatible(link))
     }
 
     fn respondent(&self, link: &Link) -> Respondent {
@@ -243,16 +236,13 @@ impl Node {
         if self.membership.has_other_secret(link) {
             return Respondent::OtherSecret;
         }
-        match (link.origin(), link.release()) {
-            (Some(origin), Some(release)) if release >= Surveying::RELEASE_WITH_INQUIRIES => {
-                Respondent::Member(origin_weight(origin))
-            }
-            // The release number is 0 up to release 0.2, which has no surveys.
-            (Some(origin), Some(1..)) => Respondent::WithoutInquiries(origin_weight(origin)),
-            // The peer has sent no status. Unless the cluster has members of release 0.1, which
-            // send none, the status is still on its way.
-            (_, None) if !self.has_legacy_peer() => Respondent::Down,
-            _ => Respondent::Earlier,
+        if link.is_outdated() {
+            return Respondent::Outdated;
+        }
+        match (link.origin(), link.status().peer()) {
+            (Some(origin), Some(_)) => Respondent::Member(origin_weight(origin)),
+            // The status is still on its way.
+            _ => Respondent::Down,
         }
     }
 }
@@ -276,7 +266,7 @@ impl CarriesSurveys for Node {
             let Ok(limiter) = index.try_into() else {
                 continue;
             };
-            let name = limiters.listed_name(index, false);
+            let name = limiters.listed_name(index);
             for link in links.iter().filter(|link| !link.enforces(limiter)) {
                 lacking.push((link.addr(), name));
                 if lacking.len() == LACKING_MAX {

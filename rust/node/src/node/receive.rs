@@ -139,9 +139,6 @@ impl Node {
             self.forwarding
                 .choose_dissemination(&mut self.membership, &mut self.cx);
         }
-        if header.version < gabion_wire::VERSION_WITH_STATUS {
-            self.membership.on_legacy_frame(&mut self.cx);
-        }
         let sender = origin_weight(Origin {
             node: header.node,
             incarnation: header.incarnation,

@@ -99,13 +99,11 @@ impl Node {
     /// Retires the origins that the compactor finds eligible.
     ///
     /// An archive can only have the counts that are known here, so this waits until every member is
-    /// reached and no restore or repair is running. It also waits while there are members of
-    /// release 0.1, which receive no archives.
+    /// reached and no restore or repair is running.
     fn retire_departed(&mut self) {
         let now = self.cx.now.mono_ns;
         let at_ms = self.cx.now.cluster_ns / MS;
-        let mut waits =
-            self.restoring || self.cx.leaving || self.membership.has_legacy_peer(&self.cx);
+        let mut waits = self.restoring || self.cx.leaving;
         // A dated incarnation sorts by its start time, so one range can retire many. Only members
         // that have such an incarnation themselves understand ranges.
         let mut by_range = DATED.contains(&self.cx.me.incarnation);

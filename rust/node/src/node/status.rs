@@ -15,7 +15,7 @@ use gabion_wire::{LookupDigest, RELEASE_WITH_ALLOWLIST};
 
 use crate::api::{Now, PeerView};
 use crate::bound::{Bounds, Estimate};
-use crate::limits::{EARLIER_PEER_MEMORY_NS, WARM_CATCH_UP_NS, WARM_CONNECT_NS};
+use crate::limits::{WARM_CATCH_UP_NS, WARM_CONNECT_NS};
 use crate::membership::Membership;
 use crate::membership::link::Link;
 use crate::membership::standing::Standing;
@@ -50,12 +50,6 @@ impl Node {
     pub fn standing(&self) -> Standing {
         let floor_ns = Replication::floor_ns(&self.forwarding, &self.cx);
         self.membership.standing(floor_ns, &self.cx)
-    }
-
-    /// Whether this member or one of its peers has heard a member of wire revision 0 (release 0.1)
-    /// in about the last ten minutes.
-    pub fn has_legacy_peer(&self) -> bool {
-        self.membership.has_legacy_peer(&self.cx)
     }
 
     /// Sets the fingerprint of the secret that counter keys are hashed with; 0 means unknown.
@@ -117,7 +111,7 @@ impl Node {
         }
     }
 
-    /// An older release sends no status and no snapshot; digests fetch its counts.
+    /// Whether a peer has yet to send its status, so that only digests can fetch its counts.
     fn awaits_counts_by_digest(&self, link: &Link) -> bool {
         Membership::is_two_way(link, &self.cx)
             && link.status().peer().is_none()
@@ -172,6 +166,7 @@ impl Node {
             up: link.is_up(),
             configured: link.is_configured(),
             hears_us: link.is_up() && link.hears_us(now, &self.cx.t),
+            is_outdated: link.is_up() && link.is_outdated(),
             ignores_exemptions: link.is_up()
                 && !self.is_signed()
                 && link.release().is_some_and(|n| n < RELEASE_WITH_ALLOWLIST),
@@ -216,16 +211,5 @@ impl Node {
             let digests = link.status().lookups.iter();
             digests.map(|digest| (link.addr(), *digest))
         })
-    }
-
-    /// Whether a member of release 0.2 or before was heard in the last ten minutes. Such a member
-    /// counts a client with an override (a limit of its own) under another key, which is then used
-    /// here too. spec: rule-37
-    pub fn has_earlier_peer(&self) -> bool {
-        let since_ns = self.cx.now.mono_ns.saturating_sub(EARLIER_PEER_MEMORY_NS);
-        let links = self.membership.links().iter();
-        let mut recent = links.filter(|link| !link.has_left() && link.last_in_ns() >= since_ns);
-        // Release 0.1 sends no status, and the status of release 0.2 has the release number 0.
-        self.has_legacy_peer() || recent.any(|link| link.release() == Some(0))
     }
 }

@@ -231,17 +231,17 @@ impl Node {
     /// changes its limiters.
     fn plan_status(&mut self, link_id: usize, plan: &mut Plan) {
         let bytes = Status::MAX_BYTES + LookupDigest::section_bytes(self.lookups.len());
-        if let Some(mut status) = self.membership.take_status(link_id, plan, bytes, &self.cx) {
+        if let Some(mut status) = self.membership.take_status(link_id, plan, bytes) {
             let (host_offset_ms, clock_age_ms) = self.clock.report(self.cx.now);
             status.host_offset_ms = host_offset_ms;
             status.clock_age_ms = clock_age_ms;
             self.replication.fill_status(link_id, &mut status, &self.cx);
             status.leaving = self.handing_over;
-            status.set_stopped(self.has_announced_stop());
+            status.has_stopped = self.has_announced_stop();
             status.exact = self.channels.is_enabled;
-            status.set_lease_role(self.parcels.role.unwrap_or(LeaseRole::Without));
-            status.set_revision(self.revision);
-            status.set_release(RELEASE);
+            status.lease_role = self.parcels.role.unwrap_or(LeaseRole::Without);
+            status.revision = self.revision;
+            status.release = RELEASE;
             plan.status = Some(status);
             plan.lookups.clone_from(&self.lookups);
         }

@@ -26,8 +26,6 @@ pub struct ExactStatus {
     pub peer_timeouts: u64,
     /// The number of queued requests, by the wire name of their limiter.
     pub(crate) waiters: BTreeMap<u64, u64>,
-    /// Whether a peer is of a release that ignores `fair_by` when it serves queues.
-    pub(crate) has_unfair_peer: bool,
 }
 
 /// The state of one exact rule.
@@ -55,8 +53,8 @@ pub enum Inexact {
     /// The members still disagree on the owners a second after any member's list of owners last
     /// changed.
     OwnersChanging,
-    /// A peer whose link has been up for a second enforces the rule without asking: it is of an
-    /// earlier release, or has another pace.
+    /// A peer whose link has been up for a second enforces the rule without asking, because it has
+    /// another pace.
     PeerNotExact,
 }
 

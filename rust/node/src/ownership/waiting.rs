@@ -60,8 +60,3 @@ impl Ownership {
 pub fn waiters(status: &ExactStatus) -> &BTreeMap<u64, u64> {
     &status.waiters
 }
-
-/// Whether a peer is of a release that does not serve tenants in turn. spec: que-13
-pub fn has_unfair_peer(status: &ExactStatus) -> bool {
-    status.has_unfair_peer
-}

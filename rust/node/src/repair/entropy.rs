@@ -258,8 +258,7 @@ impl Repairer {
             let Some(mut job) = session.jobs.pop_front() else {
                 return;
             };
-            let (packets, rows, done) =
-                Self::whole_packets(&mut job, link.takes_archives(), forwarding, cx);
+            let (packets, rows, done) = Self::whole_packets(&mut job, forwarding, cx);
             session.spend_tokens(rows);
             cx.stats.rows_repaired += rows;
             forwarding.queue_packets(link.id(), packets);
@@ -276,12 +275,8 @@ impl Repairer {
 
     /// Encodes a job's next cells. Returns the packet numbers, the row count, and whether it is
     /// done.
-    ///
-    /// An *archive* has the merged counts of departed origins. `archives` is false for a peer of
-    /// release 0.1, which would add it to the counts that it replaces.
     fn whole_packets(
         job: &mut Job,
-        archives: bool,
         forwarding: &mut Forwarding,
         cx: &mut Context,
     ) -> (std::ops::Range<u64>, u64, bool) {
@@ -300,7 +295,6 @@ impl Repairer {
                 });
             }
             cx.cells.counts_of(cell, &mut counts);
-            counts.retain(|(origin, _)| archives || !cx.cells.origins().is_archive(*origin));
             for &(origin, _) in &counts {
                 updates.push(Update {
                     shelf,

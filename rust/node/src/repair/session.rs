@@ -275,8 +275,6 @@ impl Repairer {
             return;
         };
         let from = list.limits.min(MAX_LIMITERS);
-        // Release 0.1 knows a token bucket by another name, which is listed while it has a member.
-        let has_legacy_peer = membership.has_legacy_peer(cx);
         for (index, spec) in cx.limiters.iter().enumerate().skip(from) {
             // A local limiter, or a removed one whose counts are kept, has no settings to compare.
             if spec.digest != LimiterSpec::UNLISTED {
@@ -285,7 +283,7 @@ impl Repairer {
                     return;
                 }
                 plan.limits.push(LimitEntry {
-                    limiter: cx.limiters.listed_name(index, has_legacy_peer),
+                    limiter: cx.limiters.listed_name(index),
                     digest: spec.digest,
                 });
             }
@@ -312,7 +310,7 @@ impl Repairer {
             && plan.take(LIMIT_BYTES + 3)
         {
             plan.limits.push(LimitEntry {
-                limiter: cx.limiters.listed_name(0, has_legacy_peer),
+                limiter: cx.limiters.listed_name(0),
                 digest: spec.digest,
             });
         }

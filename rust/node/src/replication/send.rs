@@ -87,12 +87,10 @@ impl Replication {
             return;
         }
         let snapshot = &mut self.streams[link_id].snapshot;
-        plan.snapshot_rows = snapshot.fill(
-            &cx.cells,
-            link.tx().next_seq,
-            link.takes_archives(),
-            |shelf, origin, id, count| plan.row(shelf, origin, id, count),
-        );
+        plan.snapshot_rows =
+            snapshot.fill(&cx.cells, link.tx().next_seq, |shelf, origin, id, count| {
+                plan.row(shelf, origin, id, count)
+            });
         if plan.snapshot_rows == 0 {
             // Nothing was left to send, so no ack may come to complete it.
             self.settle_frames(link_id, &[], membership);

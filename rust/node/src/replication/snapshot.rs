@@ -124,13 +124,11 @@ impl SnapshotSender {
     }
 
     /// Offers (shelf, origin, cell, count) to `add` until it refuses one. The accepted rows travel
-    /// in frame `seq`; returns their number. `archives` is false for a peer whose release cannot
-    /// take the compacted counts of retired origins.
+    /// in frame `seq`; returns their number.
     pub(crate) fn fill(
         &mut self,
         cells: &Cells,
         seq: u64,
-        archives: bool,
         mut add: impl FnMut(u32, Option<OriginIdx>, u32, u32) -> bool,
     ) -> u64 {
         let Some(transfer) = &mut self.transfer else {
@@ -145,12 +143,10 @@ impl SnapshotSender {
                 break;
             };
             let remote = (origin != NO_ORIGIN).then_some(origin);
-            let is_wanted = archives || !cells.origins().is_archive(origin);
             // The count is read only now, so it is current. For this member, it is the published
             // one.
             let count = cells.announced(id, remote);
-            if is_wanted
-                && count > 0
+            if count > 0
                 && let Some(shelf) = cells.shelf_of(id)
             {
                 if !add(shelf, remote, id, count) {

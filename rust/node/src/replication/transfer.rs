@@ -70,7 +70,6 @@ impl Replication {
     /// Starts a snapshot if one is needed, and gives up on a source that has gone silent.
     pub(crate) fn choose_snapshot_source(&mut self, membership: &mut Membership, cx: &mut Context) {
         let mut catch_up = std::mem::take(&mut self.catch_up);
-        // A peer of release 0.1 sends no status, and cannot serve a snapshot.
         let before = catch_up.source;
         catch_up.choose(cx.cells.counts(), |link_id| {
             let link = membership.links().get(link_id);

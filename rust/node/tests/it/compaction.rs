@@ -330,17 +330,3 @@ fn sides_that_compacted_apart_agree_on_no_less_than_either_knew() {
     assert!(total >= 8 + 12);
     cluster.assert_all_see(total);
 }
-
-#[test]
-fn an_older_release_stops_compaction_and_is_sent_no_archive() {
-    let mut cluster = Cluster::new(7, 3);
-    cluster.churn(&[0, 1, 2], 9);
-    let retired = cluster.save(0).0.len();
-    cluster.restart(2);
-    cluster.net.members[2].legacy = true;
-    cluster.net.members[2].node.set_restoring(true); // it never compacts
-    cluster.churn(&[0, 1], 8);
-    assert!(retired > 0 && cluster.save(0).0.len() == retired);
-    assert!(cluster.totals(0).all(|total| total == 17));
-    assert!(cluster.totals(2).all(|total| total == 17 - retired as u64));
-}

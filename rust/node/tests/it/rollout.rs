@@ -150,19 +150,33 @@ fn a_peer_with_another_secret_is_named_and_raises_the_bound_by_a_limit() {
     }
 }
 
+// spec: link-22
 #[test]
-fn an_upgrade_waits_for_digest_repair_and_remembers_the_older_release() {
-    let mut net = Net::new(6);
-    net.add(config(1, 1, &[hour()]));
-    net.members[0].legacy = true;
-    load(&mut net, 0, 0..10_000, 50);
-    net.add(config(2, 2, &[hour()]));
-    net.introduce();
-    until_ready(&mut net, 1);
-    net.restart(0, config(3, 3, &[hour()]));
-    until_ready(&mut net, 0);
-    assert_eq!(net.members[0].node.stats().cells, 10_000);
-    assert!(net.members.iter().all(|m| m.node.has_legacy_peer()));
-    net.run(661 * SECOND);
-    assert!(!net.members.iter().any(|m| m.node.has_legacy_peer()));
+fn a_peer_older_than_0_5_is_named_and_raises_the_bound_until_it_is_upgraded() {
+    use crate::net::OldRelease;
+    let releases = [
+        (OldRelease::WithoutStatus, true),
+        (OldRelease::Number(0), true),
+        (OldRelease::Number(2), true),
+        (OldRelease::Number(3), false),
+    ];
+    for (release, is_outdated) in releases {
+        let mut net = Net::new(6);
+        net.add(config(1, 1, &[hour()]));
+        net.members[0].poses_as = Some(release);
+        net.add(config(2, 2, &[hour()]));
+        net.introduce();
+        let assert_outdated = |net: &mut Net, is_outdated: bool| {
+            net.run(5 * SECOND);
+            let node = &net.members[1].node;
+            let peers = Vec::from_iter(node.peers().map(|peer| peer.is_outdated));
+            assert_eq!(peers, [is_outdated], "{release:?}");
+            let unreachable = node.bounds(net.clock(1)).unreachable;
+            assert_eq!(unreachable, u64::from(is_outdated), "{release:?}");
+        };
+        assert_outdated(&mut net, is_outdated);
+        net.restart(0, config(1, 3, &[hour()]));
+        net.members[0].poses_as = None;
+        assert_outdated(&mut net, false);
+    }
 }

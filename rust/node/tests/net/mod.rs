@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use gabion_node::ownership::{Event, Outgoing};
 use gabion_node::{Config, Effect, Input, LimiterSpec, Node, Note, Now, Slot, Tunables};
 use gabion_rule::Key;
-use gabion_wire::{FrameWriter, KeyRing, Message, Section, VERSION, decode};
+use gabion_wire::{FrameWriter, KeyRing, Message, Section, Status, decode};
 
 pub(crate) const MS: u64 = 1_000_000;
 pub(crate) const SECOND: u64 = 1_000 * MS;
@@ -38,8 +38,8 @@ pub(crate) struct Member {
     pub(crate) offset_ns: i64,
     /// Its driver ignores corrections.
     pub(crate) ignores_corrections: bool,
-    /// Its frames look like those of wire revision 0, which has no status section.
-    pub(crate) legacy: bool,
+    /// The older release that its frames claim to come from.
+    pub(crate) poses_as: Option<OldRelease>,
     pub(crate) alive: bool,
     /// Its next deadline.
     pub(crate) due: Option<u64>,
@@ -247,10 +247,9 @@ impl Net {
             let rng = &mut self.rng;
             let sent = m.node.poll_transmit(now, &mut buf, &mut || rng.next());
             let Some((to, len)) = sent else { break };
-            let len = if m.legacy {
-                downgrade(&mut buf, len)
-            } else {
-                len
+            let len = match m.poses_as {
+                Some(release) => downgrade(&mut buf, len, release),
+                None => len,
             };
             m.bytes_out += len as u64;
             self.largest = self.largest.max(len);
@@ -380,17 +379,30 @@ impl Net {
     }
 }
 
-/// Rewrites an unsigned frame as revision 0; returns its new length.
-fn downgrade(buf: &mut [u8], len: usize) -> usize {
+/// How the frames of an older release differ.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum OldRelease {
+    /// Release 0.1 sends revision 0 of the wire format, which has no status.
+    WithoutStatus,
+    /// Later releases have this number in their status.
+    Number(u8),
+}
+
+/// Rewrites an unsigned frame as an older release would send it, and returns its new length.
+fn downgrade(buf: &mut [u8], len: usize, release: OldRelease) -> usize {
     let bytes = buf[..len].to_vec();
     let mut frame = decode(&bytes).unwrap();
-    frame.header.version = VERSION;
+    if let OldRelease::WithoutStatus = release {
+        frame.header.version = 0x10;
+    }
     let mut writer = FrameWriter::new(buf, &frame.header, None).unwrap();
-    for section in frame
-        .sections()
-        .filter(|s| !matches!(s, Section::Unknown { .. }))
-    {
-        writer.copy(&section).unwrap();
+    for section in frame.sections() {
+        if !matches!(section, Section::Unknown { .. }) {
+            writer.copy(&section).unwrap();
+        }
+    }
+    if let (Some(status), OldRelease::Number(release)) = (frame.status(), release) {
+        writer.status(&Status { release, ..status }).unwrap();
     }
     writer.finish()
 }
@@ -402,7 +414,7 @@ fn member(config: Config, addr: SocketAddr, now: u64) -> Member {
         error_ns: 0,
         offset_ns: 0,
         ignores_corrections: false,
-        legacy: false,
+        poses_as: None,
         alive: true,
         due: Some(0),
         totals: BTreeMap::new(),

@@ -8,8 +8,7 @@
 //!
 //! Less often, a *review* updates the node's *registers*, which are small replicated records. They
 //! say what an export may lack: names that found no memory, times whose hits were not counted or
-//! saved (*lapses*), and the time before each rule's start. They also hold what release 0.4 needs
-//! to know. A review is due:
+//! saved (*lapses*), and the time before each rule's start. A review is due:
 //!
 //! - when a list or a register has changed;
 //! - after a *sweep*, which searches the counters for customers without a name;
@@ -25,13 +24,13 @@ use gabion_rule::lists::list_of;
 use gabion_rule::{KeyHasher, RuleTable};
 use gabion_table::RawMem;
 
+use super::coverage;
 use super::lapses::{Misses, exchange_lost_names, exchange_unsaved};
+use super::migration::{Versions, import_departures};
 use super::pairs::Pairs;
 use super::sealing::Sealer;
 use super::store::{Names, Word};
 use super::tracked::Tracked;
-use super::upgrade::Versions;
-use super::{coverage, departures};
 use crate::history::{History, Lapse, SECOND_NS};
 
 /// How often the registers are looked at while nothing changes.
@@ -136,35 +135,28 @@ impl Exchange {
         lookups.filter_map(|lookup| Some((lookup, lookup.whole_entries()?.digest())))
     }
 
-    /// Names the customers that were counted without a name: once the member has its counts, when a
-    /// list first loads, and when peers that write no names come or go. Returns whether it has
-    /// swept.
+    /// Names the customers that were counted without a name: once the member has its counts, and
+    /// when a list first loads. Returns whether it has swept.
     fn sweep_if_due(&self, node: &mut Node, now: &Circumstances) -> bool {
         let names = &self.sealer.names;
-        // This is the number of peers whose release writes no names. It is `None` while this member
-        // is still receiving its counts, when a sweep would be too early.
-        let Some(earlier_peers) = now.earlier_peers else {
-            return false;
-        };
-        let now_s = now.cluster_ns / SECOND_NS;
-        // From now on every hit gets a name, so this sweep leaves nobody out.
-        let is_final = earlier_peers == 0;
-        // Both numbers in one word: 2 such peers and 3 loaded lookups give `2 << 32 | 3`. A sweep
-        // is due if that differs from the last sweep's, or if this member has a version of a list
-        // whose customers nobody has named (an *unseen* version).
-        let circumstances = (earlier_peers as u64) << 32 | self.loaded().count() as u64;
-        let closes_gap = |(lookup, digest)| {
-            is_final && Versions::new(Pairs { node, now_s }, lookup, digest).has_unseen()
-        };
-        if names.get(Word::Swept) == circumstances && !self.loaded().any(closes_gap) {
+        if !now.has_counts {
             return false;
         }
-        names.set(Word::Swept, circumstances);
+        let now_s = now.cluster_ns / SECOND_NS;
+        // A sweep is due if more lists have loaded since the last sweep, or if this member has a
+        // version of a list whose customers nobody has named.
+        let loaded = self.loaded().count() as u64;
+        let closes_gap =
+            |(lookup, digest)| Versions::new(Pairs { node, now_s }, lookup, digest).has_unseen();
+        if names.get(Word::Swept) == loaded && !self.loaded().any(closes_gap) {
+            return false;
+        }
+        names.set(Word::Swept, loaded);
         for (lookup, digest) in self.loaded() {
             names.sweep_all(lookup);
             // Marks the last version that release 0.4 had as unseen, unless this member has had it
             // too.
-            Versions::new(Pairs { node, now_s }, lookup, digest).take_over(is_final);
+            Versions::new(Pairs { node, now_s }, lookup, digest).take_over();
         }
         true
     }
@@ -202,10 +194,9 @@ impl Exchange {
             }
             notes.set_unseen_s(&lookup.name, versions.last_unseen_s());
         }
-        // Release 0.4 records former keys as *departures*, which are translated in both directions.
         let known = lookups
             .iter()
-            .map(|lookup| departures::exchange(sealer, lookup, node));
+            .map(|lookup| import_departures(sealer, lookup, node));
         let known = Vec::from_iter(known);
         let mut pairs = Pairs { node, now_s };
         for misses in &mut self.misses {

@@ -52,9 +52,8 @@ pub(super) enum Word {
     ClockOffsetMs,
     /// When a name last found no room, at this member or at a peer.
     LostS,
-    /// The circumstances of the last *sweep*, which searches the counters for customers without a
-    /// name. The upper half has the number of peers of earlier releases, and the lower half the
-    /// number of loaded lookups. It is 0 before the first sweep.
+    /// The number of loaded lookups at the last *sweep*, which searches the counters for customers
+    /// without a name. It is 0 before the first sweep.
     Swept,
 }
 

@@ -27,16 +27,6 @@
 //! Slots go into an offer before reservations. A reservation that does not fit, or whose rule the
 //! heir lacks, is charged its estimate. A lease whose offer gets no answer may be lost, which is
 //! logged. The hand-over leaves a quarter of `drain_timeout`, and at most 5 s, for the counts.
-//!
-//! # Peers of release 0.2
-//!
-//! A member of release 0.2 sends a release only to the lease's issuer, and reads no saved leases.
-//! So two things change while such a member with slots or exact rules is up:
-//!
-//! - A member that stops first waits for its leases to end. It saves no lease, and charges the
-//!   estimates of the leases that no peer accepts.
-//! - A member frees the slots of the leases that it has taken over, within 100 ms, and logs that.
-// defines: slt-15
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
@@ -50,9 +40,6 @@ use super::{Fate, MS, Round};
 const WINDOW: usize = 512;
 /// How often offers and probes are repeated.
 const RETRY_NS: u64 = 20 * MS;
-/// The time before the deadline that is kept for the offers, if a member first waits for its leases
-/// to end. It does that while a peer runs version 0.2.
-const OFFERS_NS: u64 = 500 * MS;
 
 /// An offer that has no answer yet.
 #[derive(Debug)]
@@ -117,12 +104,6 @@ impl Handover {
             self.retry_ns = round.now_ns + RETRY_NS;
         }
         if !self.is_packed() {
-            // A peer of version 0.2 sends a release only to the member that issued the lease, so
-            // the leases stay here for as long as there is time. spec: slt-15
-            let is_needed = round.has_earlier_peer() && !round.lessor.is_idle();
-            if is_needed && round.now_ns + OFFERS_NS < self.until_ns {
-                return;
-            }
             let transfers = round.lessor.pack();
             self.heirs.search(&transfers, round.now_ns);
             self.waiting = Some(transfers);
@@ -180,14 +161,7 @@ impl Handover {
     fn strand_all(&mut self, round: &mut Round<'_>) {
         let mut stranded = self.waiting.replace(Vec::new()).unwrap_or_default();
         stranded.append(&mut self.unwanted);
-        // With a peer of version 0.2, this stop may be a rollback. That version reads no saved
-        // leases, so they are charged their estimates instead.
-        let fate = if round.has_earlier_peer() {
-            Fate::RolledBack
-        } else {
-            Fate::Stranded
-        };
-        round.lessor.unpack(&stranded, fate);
+        round.lessor.unpack(&stranded, Fate::Stranded);
     }
 
     /// Takes the answer to an offer. A peer that refuses one lease is offered no more.

@@ -71,11 +71,6 @@ pub(crate) struct Releases {
     last_ns: Option<u64>,
     /// For each caller's ticket, whether the lease was known.
     pub(crate) results: Vec<(u64, bool)>,
-    /// The releases for issuers of version 0.2. Those members take no parcels, so the caller sends
-    /// these over the ordered channel that it has to each peer.
-    pub(crate) for_channels: Vec<Release>,
-    /// The leases that those members have answered for, and whether they knew them.
-    from_channels: Vec<(u64, bool)>,
     /// The releases for which there was no room, or whose lease already has a different release
     /// pending. They are reported as missed in the next turn.
     refused: Vec<Release>,
@@ -115,28 +110,12 @@ impl Releases {
         self.due.insert((0, lease))
     }
 
-    /// Takes the answer of an issuer of version 0.2. Returns whether it is for a pending release.
-    pub(crate) fn on_settled(&mut self, lease: u64, was_known: bool) -> bool {
-        let is_pending = self.pending.contains_key(&lease);
-        if is_pending {
-            self.from_channels.push((lease, was_known));
-        }
-        is_pending
-    }
-
     /// Ends the releases that are over, and returns the next one to send. `round` has the time, the
     /// gossip node and this member's own leases (the *lessor*), whose `miss` notes a release that
     /// found no lease.
     pub(super) fn next_due(&mut self, round: &mut Round<'_>) -> Option<Release> {
         for release in self.refused.drain(..) {
             round.lessor.miss(&release.report);
-        }
-        while let Some((lease, was_known)) = self.from_channels.pop() {
-            if was_known {
-                self.close(lease, true);
-            } else {
-                self.give_up(lease, round);
-            }
         }
         let now_ns = round.now_ns;
         loop {
@@ -204,11 +183,6 @@ impl Releases {
             .iter()
             .find(|peer| peer.member == release.issuer);
         let receivers = match issuer.and_then(|peer| peer.role) {
-            // The issuer runs version 0.2, and takes no parcels.
-            Some(LeaseRole::Earlier) => {
-                self.for_channels.push(release.clone());
-                BTreeSet::new()
-            }
             // The usual case: the issuer is up and still has its leases.
             Some(LeaseRole::Lessor) if !pending.has_moved => BTreeSet::from([release.issuer]),
             // The issuer is handing over, says that it has no leases, or is not known to be up
@@ -338,7 +312,7 @@ impl Releases {
     }
 
     pub(super) fn deadline_ns(&self) -> Option<u64> {
-        if !self.from_channels.is_empty() || !self.refused.is_empty() {
+        if !self.refused.is_empty() {
             return Some(0);
         }
         self.due.first().map(|(due_ns, _)| *due_ns)

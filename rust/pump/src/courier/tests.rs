@@ -17,7 +17,6 @@ const TOKENS: u64 = 0x22;
 struct Book {
     leases: BTreeMap<u64, Transfer>,
     fates: Vec<(Transfer, Fate)>,
-    has_freed_adopted: bool,
 }
 
 impl Lessor for Book {
@@ -30,14 +29,6 @@ impl Lessor for Book {
     fn adopt(&mut self, transfer: &Transfer) -> bool {
         self.leases.insert(transfer.lease, transfer.clone());
         true
-    }
-
-    fn free_adopted(&mut self) {
-        self.has_freed_adopted = true;
-    }
-
-    fn is_idle(&self) -> bool {
-        self.leases.is_empty()
     }
 
     fn pack(&mut self) -> Vec<Transfer> {
@@ -61,8 +52,6 @@ struct Member {
     courier: Courier,
     book: Book,
     is_alive: bool,
-    /// Whether it behaves like release 0.2, which has no courier.
-    is_earlier: bool,
 }
 
 struct Cluster {
@@ -125,7 +114,6 @@ impl Cluster {
             courier: Courier::default(),
             book: Book::default(),
             is_alive: true,
-            is_earlier: false,
         };
         let mut cluster = Cluster {
             members: (1..).zip(rules).map(member).collect(),
@@ -163,11 +151,7 @@ impl Cluster {
         let now = self.now();
         let member = &mut self.members[at];
         member.node.handle(Input::Tick, now);
-        if member.is_earlier {
-            member.node.open_for_parcels(LeaseRole::Earlier);
-        } else {
-            (member.courier).turn(&mut member.node, &mut member.book, now.mono_ns);
-        }
+        (member.courier).turn(&mut member.node, &mut member.book, now.mono_ns);
         let mut buffer = [0; 1_200];
         let mut draw = || {
             self.random += 1;
@@ -273,26 +257,4 @@ fn a_peer_with_fewer_rules_gets_only_what_it_can_settle() {
     ];
     assert_eq!(fates, expected);
     assert_eq!(cluster.leases_of(1), [lease(1, &[SLOTS])]);
-}
-
-// spec: slt-15
-#[test]
-fn adopted_leases_are_freed_once_a_peer_is_rolled_back() {
-    let mut cluster = Cluster::new(&[&[SLOTS][..]; 2]);
-    cluster.stop(&[lease(1, &[SLOTS])]);
-    assert!(!cluster.members[1].book.has_freed_adopted);
-    cluster.members[0].is_earlier = true;
-    cluster.run(2 * ROLL_CALL_NS);
-    assert!(cluster.members[1].book.has_freed_adopted);
-}
-
-// spec: slt-15
-#[test]
-fn the_last_member_to_be_rolled_back_saves_no_lease() {
-    let mut cluster = Cluster::new(&[&[TOKENS][..]; 2]);
-    cluster.members[1].is_earlier = true;
-    cluster.run(SECOND);
-    let only = lease(1, &[TOKENS]);
-    let fates = cluster.stop(std::slice::from_ref(&only));
-    assert_eq!(fates, [(only, Fate::RolledBack)]);
 }

@@ -6,13 +6,12 @@
 //! The cache is direct-mapped: a word holds 32 bits of the key above the 32 bits of the limit. For
 //! a key that another has displaced, the driver assumes its rule's smallest limit. spec: rep-26
 //!
-//! The cache is stored after the rows of the table of denied keys, where the nginx zones of release
-//! 0.2 already have space for it. In smaller memory it stays empty. This module also has one more
-//! flag that the driver and the workers share, about peers of release 0.2.
+//! The cache is stored after the rows of the table of denied keys. In smaller memory it stays
+//! empty.
 
 use gabion_rule::Key;
 
-use super::{AT_ANY_LIMIT, AT_EARLIER_PEER, DeniedKeys};
+use super::{AT_ANY_LIMIT, DeniedKeys};
 use crate::mem::Mem;
 use crate::word::index;
 
@@ -50,21 +49,5 @@ impl DeniedKeys {
         // The word of another key leaves bits in the upper half, and so is no `u32`.
         let limit = self.0.load(at) ^ tag;
         u32::try_from(limit).ok().filter(|limit| *limit > 0)
-    }
-
-    /// Records whether the cluster has a member of release 0.2 or earlier. Such a member hashes an
-    /// override's limit into the counter's key, so workers must use that key to share its counts.
-    /// spec: rule-37
-    ///
-    /// An *override* is a limit that the caller sends with its request.
-    pub fn set_earlier_peer(&self, is_present: bool) {
-        if self.has_earlier_peer() != is_present {
-            self.0.swap(AT_EARLIER_PEER, is_present.into());
-        }
-    }
-
-    /// See [`Self::set_earlier_peer`].
-    pub fn has_earlier_peer(&self) -> bool {
-        self.0.load(AT_EARLIER_PEER) != 0
     }
 }

@@ -15,9 +15,9 @@ mod plan;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use gabion_pipeline::leases::{Custody, Lease};
+use gabion_pipeline::leases::Lease;
 use gabion_pipeline::lifecycle::{End, Lifecycle};
-use gabion_pump::Instruction;
+use gabion_pump::Command;
 use gabion_rule::in_flight::Report;
 use gabion_rule::queue::Tenant;
 use gabion_rule::{Holds, Key};
@@ -230,7 +230,6 @@ impl Run {
                     expiry_ns: member.clock.cluster_ns(now_ns) + visit.expiry_ns,
                     is_record: false,
                     paid_ns: None,
-                    custody: Custody::Issued,
                 };
                 let leases = member.leases.get_or_insert_default();
                 leases.book.insert(request.ticket, entry);
@@ -293,7 +292,7 @@ impl Run {
                 token: self.inserted as u64,
                 report: Report::costing(admitted.visit.cost),
             };
-            (self.world).instruct(member, Instruction::Release(u64::MAX, release));
+            (self.world).submit(member, Command::Release(u64::MAX, release));
         }
         true
     }

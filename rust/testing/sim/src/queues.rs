@@ -1,7 +1,7 @@
 //! Gives the rules of a simulated cluster queues.
 
 use gabion_pipeline::lifecycle::Charging;
-use gabion_pump::Instruction;
+use gabion_pump::Command;
 use gabion_rule::Holds;
 use gabion_rule::queue::{Queue, Tenant};
 
@@ -43,6 +43,6 @@ impl Holders {
 
     /// Has a member's waiters selected again, as after a reload.
     pub fn recall(&mut self, member: usize) {
-        self.world.instruct(member, Instruction::Recall);
+        self.world.submit(member, Command::Recall);
     }
 }

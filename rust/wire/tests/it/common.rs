@@ -524,15 +524,6 @@ fn grants_frame(header: &Header, auth: Option<Auth<'_>>) -> Vec<u8> {
             token: 6,
             is_reply: true,
         },
-        Message::Settle {
-            id,
-            lease: 7,
-            cost: Some(1 << 40),
-        },
-        Message::Settled {
-            id,
-            was_known: true,
-        },
     ];
     let segment = Segment {
         generation: 1,

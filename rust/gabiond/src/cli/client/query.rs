@@ -23,7 +23,7 @@ pub(in crate::cli) struct Query {
     has_key: bool,
     /// Whether any value looks like a credential. A rule's name or the reason for a ban can contain
     /// one too.
-    pub(super) has_credential: bool,
+    has_credential: bool,
 }
 
 impl Query {

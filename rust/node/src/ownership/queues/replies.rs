@@ -20,10 +20,6 @@
 //! no window that is used up. If the decision lacks the quota all the same, the request rejoins,
 //! and its line asks nothing for the minimum of the *exact timeout*, the range of time for which a
 //! request waits for an owner (50 to 500 ms by default).
-//!
-//! An owner of release 0.3 or before denies such asks instead of keeping them. The line then pauses
-//! for the wait that the denial names, and asks again with only the front of each lane.
-//! spec: que-13
 // defines: que-10
 
 use gabion_admit::exact::Ruling;
@@ -58,7 +54,7 @@ impl Queuer<'_, '_> {
             Reply::Ruled(Ruling::Granted(reading)) => {
                 self.give_turn(ticket, Turn::Granted(reading))
             }
-            // Only an owner of an earlier release denies an ask for quota that could fit later.
+            // The owner has not kept an ask for quota that could fit later.
             Reply::Ruled(Ruling::Denied(verdict)) if is_for_quota && claim.hits <= claim.limit => {
                 self.ask_later(ticket, verdict.retry_after_ns);
             }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use gabion_admit::exact::Timeout;
 use gabion_pipeline::lifecycle::{Catalog, Ended, Host};
 use gabion_pipeline::{Check, Store};
-use gabion_pump::{Command, Grants, InFlight, Instruction};
+use gabion_pump::{Command, Grants, InFlight};
 use gabion_rule::in_flight::Part;
 use gabion_rule::queue::{Queue, Tenant};
 use gabion_rule::{Holds, Key, Meter, RuleIdx};
@@ -109,10 +109,10 @@ impl Member {
 }
 
 /// What the driver is told about a claim that has ended.
-pub(crate) fn instruction(ticket: u64, ended: Ended) -> Instruction {
+pub(crate) fn command(ticket: u64, ended: Ended) -> Command {
     match ended.attempt {
-        Some(attempt) => Instruction::Run((ticket, ended.index), ended.claim, attempt),
-        None => Instruction::Command(Command::End(ticket, ended.index, ended.how)),
+        Some(attempt) => Command::Run((ticket, ended.index), ended.claim, attempt),
+        None => Command::End(ticket, ended.index, ended.how),
     }
 }
 

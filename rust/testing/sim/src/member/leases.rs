@@ -7,13 +7,13 @@ use gabion_node::Now;
 use gabion_pipeline::leases::{Lease, LeaseBook, expire, release};
 use gabion_pipeline::lifecycle::{Charging, Lifecycle};
 use gabion_pipeline::{Finding, Store as _};
-use gabion_pump::{Command, Fate, Instruction, Lessor};
+use gabion_pump::{Command, Fate, Lessor};
 use gabion_rule::Key;
 use gabion_rule::in_flight::{Report, Transfer};
 use gabion_wire::Release;
 
 use super::Member;
-use super::asking::{Adapter, instruction};
+use super::asking::{Adapter, command};
 
 /// A lease's number is also the ticket of its grants. Its times are cluster times.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub(crate) struct Leases {
     /// The releases that found no lease.
     pub(crate) misses: u64,
     pub(crate) adopted: u64,
-    instructions: Vec<Instruction>,
+    commands: Vec<Command>,
 }
 
 impl Default for Leases {
@@ -47,7 +47,7 @@ impl Default for Leases {
             charges: Vec::new(),
             misses: 0,
             adopted: 0,
-            instructions: Vec::new(),
+            commands: Vec::new(),
         }
     }
 }
@@ -67,7 +67,7 @@ impl Member {
             return;
         };
         let adapter = Adapter(&self.table, &self.asking);
-        let instructions = &mut leases.instructions;
+        let commands = &mut leases.commands;
         let charges = &mut leases.charges;
         let charging = &mut Charging {
             now_ns: now.cluster_ns,
@@ -76,7 +76,7 @@ impl Member {
         leases.book.expire(now.cluster_ns, |lease, mut entry| {
             let life = &mut entry.request;
             entry.paid_ns = expire(life, &adapter, charging);
-            instructions.extend(life.endings().map(|ended| instruction(lease, ended)));
+            commands.extend(life.endings().map(|ended| command(lease, ended)));
             life.awaits_cost().then_some(entry)
         });
         let mut desk = Desk {
@@ -86,8 +86,8 @@ impl Member {
         };
         saved.iter().for_each(|transfer| _ = desk.adopt(transfer));
         (self.grants).deliver(&mut self.node, Some(&mut desk), now.mono_ns);
-        for instruction in leases.instructions.drain(..) {
-            self.grants.instruct(instruction);
+        for command in leases.commands.drain(..) {
+            self.grants.submit(command);
         }
     }
 }
@@ -102,8 +102,8 @@ fn charge_of(found: Finding<'_>) -> (Key, i64) {
 
 impl Desk<'_> {
     fn tell(&mut self, lease: u64, life: &mut Lifecycle) {
-        let endings = life.endings().map(|ended| instruction(lease, ended));
-        self.leases.instructions.extend(endings);
+        let endings = life.endings().map(|ended| command(lease, ended));
+        self.leases.commands.extend(endings);
     }
 }
 
@@ -135,18 +135,10 @@ impl Lessor for Desk<'_> {
     fn adopt(&mut self, transfer: &Transfer) -> bool {
         let (entry, claims) = Lease::adopt(transfer, &self.adapter, self.now_ns);
         let hold = Command::Hold(transfer.lease, claims);
-        self.leases.instructions.push(Instruction::Command(hold));
+        self.leases.commands.push(hold);
         self.leases.book.insert(transfer.lease, entry);
         self.leases.adopted += 1;
         true
-    }
-
-    fn free_adopted(&mut self) {
-        unreachable!("every simulated member is of this release");
-    }
-
-    fn is_idle(&self) -> bool {
-        self.leases.book.is_idle()
     }
 
     fn pack(&mut self) -> Vec<Transfer> {

@@ -4,12 +4,12 @@ use gabion_admit::exact::{Ending, Ruling};
 use gabion_node::Waiter;
 use gabion_pipeline::Batch;
 use gabion_pipeline::lifecycle::{Decided, End, Lifecycle, Terms};
-use gabion_pump::{Command, Instruction};
+use gabion_pump::Command;
 use gabion_rule::queue::Tenant;
 use gabion_rule::{Key, RuleIdx};
 
 use super::{BATCH_NS, World};
-use crate::member::asking::instruction;
+use crate::member::asking::command;
 
 /// A request that goes through the life cycle at one member.
 #[derive(Debug)]
@@ -68,7 +68,7 @@ impl World {
                 queueing,
                 patience_ns: u64::MAX,
             };
-            self.instruct(request.member, Instruction::Enqueue(waiter.into()));
+            self.submit(request.member, Command::Enqueue(waiter.into()));
             return None;
         }
         let summary = batch.decide(adapter, now_ns, |_, _| {});
@@ -89,13 +89,13 @@ impl World {
                 .map_or(Some(ended.how), |bug| bug.ending(ended.how));
             if let Some(how) = how {
                 ended.how = how;
-                self.instruct(index, instruction(ticket, ended));
+                self.submit(index, command(ticket, ended));
             }
         }
     }
 
-    pub(crate) fn instruct(&mut self, index: usize, instruction: Instruction) {
-        self.members[index].grants.instruct(instruction);
+    pub(crate) fn submit(&mut self, index: usize, command: Command) {
+        self.members[index].grants.submit(command);
         self.note_request(index);
         self.wake(index, self.now_ns + BATCH_NS);
     }

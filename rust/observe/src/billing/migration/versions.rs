@@ -8,18 +8,17 @@
 //!
 //! A version is identified by the digest of its entries. Release 0.4 has a *register* (a pair of
 //! numbers that gossip replicates, of which the greater wins) with the latest version, and a
-//! register for each unseen version. This release keeps the latest version current, because after a
-//! rollback a member would otherwise report a change that it has not seen. It also writes a copy of
-//! that register. If the two differ, release 0.4 has written last.
+//! register for each unseen version. This release keeps the latest version current, or it would
+//! take a later change of the list for an unseen version. It also writes a copy of that register.
+//! If the two differ, release 0.4 has written last.
 //!
-//! A sweep at a member that has the unseen version clears its record, unless a peer of an earlier
-//! release is up.
+//! A sweep at a member that has the unseen version clears its record.
 
 use gabion_rule::{Key, flag_name};
 
-use super::pairs::{Pairs, VERSIONS, pair_of};
-use super::store::unix_ms;
-use super::tracked::Tracked;
+use crate::billing::pairs::{Pairs, VERSIONS, pair_of};
+use crate::billing::store::unix_ms;
+use crate::billing::tracked::Tracked;
 
 /// The second number in the register of a version whose keys nobody has named. The first number is
 /// when the version was last in use.
@@ -31,14 +30,14 @@ const COMPARED: u64 = 1;
 const CHANGE_BITS: u32 = 20;
 
 /// The registers of one lookup, at a member whose entries have `digest`.
-pub(super) struct Versions<'a> {
+pub(in crate::billing) struct Versions<'a> {
     pairs: Pairs<'a>,
     lookup: &'a Tracked,
     digest: u64,
 }
 
 impl<'a> Versions<'a> {
-    pub(super) fn new(pairs: Pairs<'a>, lookup: &'a Tracked, digest: u64) -> Self {
+    pub(in crate::billing) fn new(pairs: Pairs<'a>, lookup: &'a Tracked, digest: u64) -> Self {
         Self {
             pairs,
             lookup,
@@ -76,12 +75,12 @@ impl<'a> Versions<'a> {
     }
 
     /// Whether a sweep here would close the gap, since this member has that very version.
-    pub(super) fn has_unseen(&self) -> bool {
+    pub(in crate::billing) fn has_unseen(&self) -> bool {
         self.own_ids().iter().any(|id| self.unseen_s(*id).is_some())
     }
 
     /// When any unseen version other than this member's was last in use; 0 for never.
-    pub(super) fn last_unseen_s(&self) -> u64 {
+    pub(in crate::billing) fn last_unseen_s(&self) -> u64 {
         let ids = self.own_ids();
         let registers = self.pairs.node.former_keys();
         let others = registers.filter(|other| other.id.a == ids[0].a && !ids.contains(&other.id));
@@ -92,9 +91,8 @@ impl<'a> Versions<'a> {
     }
 
     /// Call it after a sweep. Marks the latest version of release 0.4 as unseen if this member has
-    /// never had it. With `is_final`, when no member of an earlier release is counting, it also
-    /// clears that mark from this member's version.
-    pub(super) fn take_over(&mut self, is_final: bool) {
+    /// never had it. It also clears that mark from this member's version.
+    pub(in crate::billing) fn take_over(&mut self) {
         let [latest, copy] = self.latest_ids().map(|id| self.pairs.get(id));
         // A version that this member has had and replaced is not unseen, since the member saw its
         // entries leave.
@@ -106,14 +104,14 @@ impl<'a> Versions<'a> {
             self.raise(self.id_of(version), (self.pairs.now_s, UNSEEN));
         }
         for id in self.own_ids() {
-            if is_final && let Some(used_s) = self.unseen_s(id) {
+            if let Some(used_s) = self.unseen_s(id) {
                 self.raise(id, (used_s, COMPARED));
             }
         }
     }
 
     /// Makes this member's version the latest.
-    pub(super) fn announce(&mut self) {
+    pub(in crate::billing) fn announce(&mut self) {
         let ids = self.latest_ids();
         // A new sequence starts with the inverted time, so the oldest sequence is the greatest and
         // wins. A member that has yet to hear its peers thus overwrites nothing.

@@ -1,6 +1,5 @@
-//! Translates between this release's record of former customers and that of release 0.4. That keeps
-//! usage exports (reports of each customer's hits) right in a rolling upgrade and after a rollback.
-//! spec: use-12
+//! Reads release 0.4's record of former customers from its state files, so that usage exports stay
+//! complete. spec: use-12
 //!
 //! Customers are the entries of a *lookup*, which is a list of keys with values. Counters have only
 //! hashes, so an export needs a record of the entries that have left the list. This release records
@@ -8,9 +7,8 @@
 //! *departure* when a key leaves a list, in a *register*, which is a small record that gossip
 //! replicates.
 //!
-//! The gossip thread calls `exchange`, which reads each departure as a name, and writes a departure
-//! for each named entry that the list lacks. A register's text is the encrypted entry, unless its
-//! writer *withholds* the text because it may be a credential.
+//! Each departure is read as a name. A register's text is the encrypted entry, unless its writer
+//! *withholds* the text because it may be a credential.
 
 use std::collections::BTreeSet;
 
@@ -19,12 +17,12 @@ use gabion_node::Node;
 use gabion_rule::{CounterIdentity, Key, KeyHasher, flag_name};
 use gabion_wire::FormerKey;
 
-use super::names::Entry;
-use super::pairs::ARRIVALS;
-use super::sealing::Sealer;
-use super::store::{Id, Names, Text};
-use super::tracked::Tracked;
-use crate::seal::{decrypt, encrypt};
+use crate::billing::names::Entry;
+use crate::billing::pairs::ARRIVALS;
+use crate::billing::sealing::Sealer;
+use crate::billing::store::{Id, Names, Text};
+use crate::billing::tracked::Tracked;
+use crate::seal::decrypt;
 
 /// Separates the hashes that identify departures from counter keys.
 const IDENTITY: CounterIdentity = CounterIdentity(*b"left its lookup ");
@@ -35,12 +33,6 @@ const RETURNED: u8 = 253;
 /// that it saw, one for a return, and two for departures that it assumed. The tag is part of a
 /// register's id.
 const TAGS: [Option<u8>; 4] = [None, Some(RETURNED), Some(254), Some(255)];
-/// What this release writes for a withheld text, where release 0.4 leaves the text empty. Release
-/// 0.4 can decrypt neither. The difference tells this release that the register only repeats a
-/// name, and so need not be read.
-const WITHHELD: [u8; 1] = [0];
-/// A new customer's name can reach the gossip thread this much sooner than the list that has it.
-const LIST_LAG_S: u64 = 5;
 
 /// What release 0.4 knows of an entry that has left.
 pub struct Departure {
@@ -79,14 +71,6 @@ fn id_of(lookup: &Tracked, hasher: &KeyHasher, (key, value): Text<'_>, tag: Opti
         (b"dating", tag.as_slice()),
     ];
     hasher.key(&IDENTITY, &parts, 0)
-}
-
-/// Encrypts the length of the key, the key and the value, if they fit a register.
-fn seal(hasher: &KeyHasher, id: Key, entry: &Entry) -> Option<Vec<u8>> {
-    let length = u8::try_from(entry.key.len()).ok()?;
-    let plain = [&[length], &*entry.key, &*entry.value].concat();
-    let sealed = encrypt(hasher, id, &plain)?;
-    (sealed.len() <= FormerKey::SEALED_BYTES_MAX).then_some(sealed)
 }
 
 /// Decrypts a register: an optional tag, the length of the key, the key and the value.
@@ -143,48 +127,14 @@ fn read(sealer: &Sealer, lookup: &Tracked, node: &Node) -> u64 {
     unnamed.map(|register| register.left_s).fold(0, u64::max)
 }
 
-/// Gives the node a departure for each named entry that the list lacks, and that was in use at
-/// `since_s` or later. Returns the number of those entries, or `None` without a complete list.
-fn write(sealer: &Sealer, lookup: &Tracked, node: &mut Node, since_s: u64) -> Option<usize> {
-    let Sealer { names, hasher, .. } = sealer;
-    let mut former = names.former_entries(lookup, &*lookup.whole_entries()?).all;
-    former.retain(|_, former| former.last_s >= since_s);
-    let now_s = names.now_s();
-    let mut registers = Vec::new();
-    for (entry, former) in &former {
-        let id = id_of(lookup, hasher, (&entry.key, &entry.value), None);
-        let left_s = former.time_s;
-        // Unless a member saw the entry leave, it may be a new customer that this list still lacks.
-        // The two times are equal if a member saw that. Otherwise `last_s` is the end of the span
-        // for which the name stands.
-        let is_certain = left_s == former.last_s || left_s + LIST_LAG_S < now_s;
-        let known_s = node.former_key(id).map_or(0, |known| known.left_s);
-        // `is_later` ignores a few seconds, so that members do not rewrite each other's registers.
-        if is_certain && lookup.is_later(left_s, known_s) {
-            let is_shown = !sealer.withholds(lookup.id, &entry.key);
-            let sealed = is_shown.then(|| seal(hasher, id, entry)).flatten();
-            registers.push(FormerKey {
-                lookup: flag_name(&lookup.name),
-                id,
-                left_s,
-                // `kept_s` is for how long an export can need the entry.
-                until_s: left_s + lookup.kept_s,
-                sealed: sealed.unwrap_or(WITHHELD.to_vec()),
-            });
-        }
-    }
-    node.merge_former_keys(registers);
-    Some(former.len())
-}
-
-/// Brings the names of a lookup and the node's departures into line. Returns what this member knows
-/// of the keys that have left. `sealer` has the names, the secret and the rules for withholding.
-pub(super) fn exchange(sealer: &Sealer, lookup: &Tracked, node: &mut Node) -> KnownKeys {
-    let since_s = sealer.names.now_s().saturating_sub(lookup.kept_s);
+/// Records the node's departures from a lookup as names, and returns what stays unknown.
+pub(in crate::billing) fn import_departures(
+    sealer: &Sealer,
+    lookup: &Tracked,
+    node: &Node,
+) -> KnownKeys {
     KnownKeys {
         lookup: lookup.name.clone(),
-        since_s,
         unnamed_s: read(sealer, lookup, node),
-        count: write(sealer, lookup, node, since_s).unwrap_or(0),
     }
 }
