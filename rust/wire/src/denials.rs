@@ -3,18 +3,15 @@
 //!
 //! An entry has a scope (8 bytes, which name the rule's counters), a key (12), the numbers in
 //! [`varints`], and the key's sealed (encrypted) text.
-//!
-//! Older members skip it. [`crate::Frame::sections`] yields it as an unknown section too, and
-//! [`crate::Frame::denials`] reads it.
 
 use gabion_rule::denied::{Dated, Denials, Scope};
 
 use crate::error::{WireError, WriteError};
 use crate::limits::KEY_BYTES;
+use crate::section::SectionKind;
 use crate::varint::{Cursor, varint_len};
 use crate::writer::FrameWriter;
 
-pub(crate) const DENIALS_KIND: u8 = 19;
 /// A [`Dated`] packs a time in milliseconds into 42 bits, above a 22-bit number. This bound rejects
 /// a time of the last denial that would not fit there.
 const TIME_END_MS: u64 = 1 << 42;
@@ -70,7 +67,7 @@ impl FrameWriter<'_> {
     /// # Errors
     /// As [`FrameWriter::ack`].
     pub fn denials(&mut self, all: &[Denials]) -> Result<(), WriteError> {
-        self.section(DENIALS_KIND, |out| {
+        self.section(SectionKind::Denials as u8, |out| {
             for denials in all {
                 out.u64(denials.scope.0);
                 out.key(denials.key);
@@ -107,12 +104,11 @@ mod tests {
         writer.denials(&all).unwrap();
         let end = writer.finish();
         let frame = crate::decode(&buf[..end]).unwrap();
-        assert_eq!(frame.denials().unwrap(), all);
-        let (kind, len) = (19, denials_bytes(&all[0]));
         assert_eq!(
             frame.sections().last(),
-            Some(Section::Unknown { kind, len })
+            Some(Section::Denials(all.to_vec()))
         );
+        let len = denials_bytes(&all[0]);
         assert!((1..len).all(|part| decode(&buf[end - len..][..part]).is_err()));
     }
 }

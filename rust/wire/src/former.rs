@@ -1,4 +1,4 @@
-//! The section of keys that have left a lookup. Older members skip it. spec: wire-101
+//! The section of keys that have left a lookup. spec: wire-101
 //!
 //! A *lookup* is a list that maps keys to values, such as API keys to customers. The counter table
 //! stores only hashes, so a usage export could not name a customer who has since been removed from
@@ -11,12 +11,10 @@
 
 use gabion_rule::Key;
 
-use crate::decode::Frame;
 use crate::error::{WireError, WriteError};
+use crate::section::SectionKind;
 use crate::varint::{Cursor, Sink};
 use crate::writer::FrameWriter;
-
-const FORMER_KIND: u8 = 23;
 
 /// The departure of one key from one lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,17 +77,12 @@ impl FormerKey {
     }
 }
 
-/// The frame's entries, if it holds a readable section of them.
-pub fn read_former(frame: &Frame<'_>) -> Option<Vec<FormerKey>> {
-    FormerKey::decode_all(frame.extension(FORMER_KIND)?).ok()
-}
-
 /// Writes entries that [`FormerKey::encode`] produced.
 ///
 /// # Errors
 /// As [`FrameWriter::ack`].
 pub fn write_former(writer: &mut FrameWriter<'_>, encoded: &[u8]) -> Result<(), WriteError> {
-    writer.section_of_bytes(FORMER_KIND, encoded)
+    writer.section_of_bytes(SectionKind::FormerKeys as u8, encoded)
 }
 
 #[cfg(test)]

@@ -10,16 +10,14 @@
 //! wire-94
 //!
 //! The section is sent only to members whose status says that they have exact rules or slots.
-//! [`crate::Frame::sections`] yields it as an unknown section, and [`crate::Frame::grants`] reads
-//! it.
 
 use gabion_rule::Key;
 
 use crate::error::{WireError, WriteError};
+use crate::section::SectionKind;
 use crate::varint::{Cursor, Sink};
 use crate::writer::FrameWriter;
 
-pub(crate) const GRANTS_KIND: u8 = 18;
 const BAD: WireError = WireError::BadSection;
 
 /// The first byte of each message. Where a message has a boolean, true adds 1 to its tag.
@@ -295,7 +293,7 @@ impl FrameWriter<'_> {
     /// # Errors
     /// As [`FrameWriter::ack`].
     pub fn grants(&mut self, segment: &Segment) -> Result<(), WriteError> {
-        self.section(GRANTS_KIND, |out| {
+        self.section(SectionKind::Grants as u8, |out| {
             out.varints(&[
                 segment.generation,
                 segment.echo,
@@ -343,8 +341,8 @@ mod tests {
             let len = writer.finish();
             assert!(buf[..len].ends_with(&body));
             assert_eq!(
-                decode(&buf[..len]).unwrap().grants().as_ref(),
-                Some(&segment)
+                decode(&buf[..len]).unwrap().sections().next(),
+                Some(crate::Section::Grants(segment.clone()))
             );
             assert!((5..body.len()).all(|len| Segment::decode(&body[..len]).is_err()));
             assert!(kinds.insert(segment.messages[0]));

@@ -2,9 +2,9 @@
 //!
 //! A frame is a header, sections and an optional signature, at most [`MAX_FRAME_BYTES`] in all.
 //! [`FrameWriter`] writes one into a caller's buffer. [`decode`] reads one in place, and returns a
-//! valid frame or a named [`WireError`] for any input, without panicking or allocating. The
-//! encoding is canonical: a decoded frame of known revision and sections re-encodes to the same
-//! bytes.
+//! valid frame or a named [`WireError`] for any input, without panicking or allocating. Only the
+//! parsing of a [control section](Section::is_control) allocates. A frame without such sections
+//! re-encodes to the same bytes.
 //!
 //! The only per-peer state here is the [`ReplayWindow`]; the caller decides which peers to trust. A
 //! receiver runs the checks in this order (`[wire-60]`): [`peek_header`] (length, version),
@@ -44,21 +44,21 @@ pub use body::{
     Ack, Digest, DigestRequest, EraIter, FlagIter, Heard, Hello, IdIter, LimitEntry, LimitsIter,
     NotKept, Origin, Row, Rows, RowsIter, Scope, SumIter,
 };
-pub use decode::{Frame, Sections, decode};
+pub use decode::{Frame, decode};
 pub use denials::denials_bytes;
 pub use digest::{origin_weight, partition_of, row_digest};
 pub use envelope::{Envelope, Piece};
 pub use error::{WireError, WriteError};
-pub use former::{FormerKey, read_former, write_former};
+pub use former::{FormerKey, write_former};
 pub use grants::{Message, Segment};
 pub use header::{
     FLAG_INTRODUCTION, FLAG_SIGNED, FLAG_SPARSE, FLAG_WANT_ACK, Header, VERSION, peek_header,
 };
 pub use limits::MAX_FRAME_BYTES;
-pub use lookups::{LookupDigest, read_lookups, write_lookups};
-pub use manual::{ManualBytes, ManualEntry, read_manual};
-pub use names::{read_names, write_names};
-pub use parcels::{Answer, Parcel, Release, read_parcels, write_parcels};
+pub use lookups::{LookupDigest, write_lookups};
+pub use manual::{ManualBytes, ManualEntry};
+pub use names::write_names;
+pub use parcels::{Answer, Parcel, Release, write_parcels};
 pub use register::{EraEntry, FlagEntry};
 pub use replay::{ReplayWindow, SeqWindow};
 pub use section::{Section, SectionKind};

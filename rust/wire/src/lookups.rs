@@ -1,16 +1,13 @@
-//! The section with the digests of a member's lookups. It travels with the status, and older
-//! members skip it. spec: wire-98
+//! The section with the digests of a member's lookups. It travels with the status. spec: wire-98
 //!
 //! A *lookup* is a list that maps keys to values, such as API keys to tiers, and each member loads
 //! it from its source by itself. The digests show whether peers have the same entries. An entry of
 //! the section is 4 bytes of the lookup's name and 8 of its digest.
 
-use crate::decode::Frame;
 use crate::error::{WireError, WriteError};
+use crate::section::SectionKind;
 use crate::varint::Cursor;
 use crate::writer::FrameWriter;
-
-const LOOKUPS_KIND: u8 = 22;
 
 /// What a member has of one lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,17 +29,17 @@ impl LookupDigest {
     }
 }
 
-/// The sender's digests, if the frame holds a readable section of them.
-pub fn read_lookups(frame: &Frame<'_>) -> Option<Vec<LookupDigest>> {
-    let mut input = Cursor::new(frame.extension(LOOKUPS_KIND)?);
+/// Decodes a section's body.
+pub(crate) fn decode(body: &[u8]) -> Result<Vec<LookupDigest>, WireError> {
+    let mut input = Cursor::new(body);
     let mut all = Vec::new();
     while !input.is_empty() {
         all.push(LookupDigest {
-            name: input.u32(WireError::BadSection).ok()?,
-            digest: input.u64(WireError::BadSection).ok()?,
+            name: input.u32(WireError::BadSection)?,
+            digest: input.u64(WireError::BadSection)?,
         });
     }
-    Some(all)
+    Ok(all)
 }
 
 /// Writes the sender's digests.
@@ -50,7 +47,7 @@ pub fn read_lookups(frame: &Frame<'_>) -> Option<Vec<LookupDigest>> {
 /// # Errors
 /// As [`FrameWriter::ack`].
 pub fn write_lookups(writer: &mut FrameWriter<'_>, all: &[LookupDigest]) -> Result<(), WriteError> {
-    writer.section(LOOKUPS_KIND, |out| {
+    writer.section(SectionKind::Lookups as u8, |out| {
         for lookup in all {
             out.u32(lookup.name);
             out.u64(lookup.digest);

@@ -1,5 +1,5 @@
-//! The sections of manual bans and exemptions, which an operator gives through the admin API. Older
-//! members skip them. spec: wire-97, wire-102
+//! The sections of manual bans and exemptions, which an operator gives through the admin API.
+//! spec: wire-97, wire-102
 //!
 //! An entry has a kind (ban or exemption) and a topic: a key, a client network, or the reason for
 //! either. It carries its whole state, and the later *term* (start and length) wins, so entries may
@@ -11,16 +11,11 @@
 use gabion_rule::denied::{Dated, SEALED_BYTES_MAX, Scope};
 use gabion_rule::manual::{Kind, Manual, Topic};
 
-use crate::decode::Frame;
 use crate::error::{WireError, WriteError};
+use crate::section::SectionKind;
 use crate::varint::{Cursor, Sink};
 use crate::writer::FrameWriter;
 
-/// The kind of the section with the entries about keys.
-const KEYS_KIND: u8 = 21;
-/// The kind of the section with networks and reasons. Release 0.3 drops a whole section that has an
-/// unknown tag, so these later topics need a section of their own.
-const LATER_KIND: u8 = 24;
 /// The tag of an entry is its position here, from 1.
 const TAGS: [(Topic, Kind); 6] = [
     (Topic::Key, Kind::Ban),
@@ -34,7 +29,7 @@ const TAGS: [(Topic, Kind); 6] = [
 /// Encoded entries, sorted into the two sections.
 #[derive(Debug, Default)]
 pub struct ManualBytes {
-    /// The entries about keys, which release 0.3 reads.
+    /// The entries about keys.
     pub keys: Vec<u8>,
     /// The entries about networks and reasons.
     pub later: Vec<u8>,
@@ -59,7 +54,10 @@ impl ManualBytes {
     /// # Errors
     /// As [`FrameWriter::ack`].
     pub fn write(&self, writer: &mut FrameWriter<'_>) -> Result<(), WriteError> {
-        for (kind, encoded) in [(KEYS_KIND, &self.keys), (LATER_KIND, &self.later)] {
+        for (kind, encoded) in [
+            (SectionKind::Manual as u8, &self.keys),
+            (SectionKind::ClientsAndReasons as u8, &self.later),
+        ] {
             if !encoded.is_empty() {
                 writer.section_of_bytes(kind, encoded)?;
             }
@@ -140,11 +138,6 @@ impl ManualEntry {
     }
 }
 
-/// The entries of each of the two sections that the frame holds and that is readable.
-pub fn read_manual(frame: &Frame<'_>) -> [Option<Vec<ManualEntry>>; 2] {
-    [KEYS_KIND, LATER_KIND].map(|kind| ManualEntry::decode_all(frame.extension(kind)?).ok())
-}
-
 #[cfg(test)]
 mod tests {
     use gabion_rule::Key;
@@ -152,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_keys_are_in_the_part_that_earlier_releases_read() {
+    fn keys_have_a_section_of_their_own() {
         let network = "2001:db8::/48".parse().unwrap();
         let client = Manual::of_client(Kind::Exemption, network, Dated(9));
         let all = Topic::ALL.map(|topic| ManualEntry {

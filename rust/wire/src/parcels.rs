@@ -1,5 +1,5 @@
 //! The parcels section, which carries self-contained messages: those about leases, surveys of the
-//! busiest keys, and frames that go through a relay. Older members skip the section. spec: wire-96
+//! busiest keys, and frames that go through a relay. spec: wire-96
 //!
 //! A *lease* names what one request in flight holds in gabiond. The caller may send its *release*
 //! to any member, which passes it to the member that has the lease. A member that stops *offers*
@@ -17,15 +17,14 @@ use gabion_rule::in_flight::{Part, Report, Transfer};
 use gabion_rule::own_limits::Plan;
 use gabion_rule::price::Amount;
 
-use crate::decode::Frame;
 use crate::envelope::{ENVELOPE_TAG, Envelope};
 use crate::error::{WireError, WriteError};
 use crate::limits::MAX_FRAME_BYTES;
+use crate::section::SectionKind;
 use crate::survey::{INQUIRY_TAG, QUESTION_TAG, REPLY_TAG, Surveying, UNTRACKED_TAG};
 use crate::varint::{Cursor, Sink};
 use crate::writer::FrameWriter;
 
-const PARCELS_KIND: u8 = 20;
 const RELEASE_TAG: u8 = 1;
 const ENTRUST_TAG: u8 = 2;
 const OFFER_TAG: u8 = 3;
@@ -350,17 +349,12 @@ impl Parcel {
     }
 }
 
-/// The frame's parcels, if it holds a readable section of them.
-pub fn read_parcels(frame: &Frame<'_>) -> Option<Vec<Parcel>> {
-    Parcel::decode_all(frame.extension(PARCELS_KIND)?).ok()
-}
-
 /// Writes a section of [encoded](Parcel::encode) parcels.
 ///
 /// # Errors
 /// As [`FrameWriter::ack`].
 pub fn write_parcels(writer: &mut FrameWriter<'_>, body: &[u8]) -> Result<(), WriteError> {
-    writer.section_of_bytes(PARCELS_KIND, body)
+    writer.section_of_bytes(SectionKind::Parcels as u8, body)
 }
 
 #[cfg(test)]
@@ -429,9 +423,10 @@ mod tests {
             write_parcels(&mut writer, &body).unwrap();
             let end = writer.finish();
             let frame = decode(&buf[..end]).unwrap();
-            assert_eq!(read_parcels(&frame), Some(vec![parcel]));
-            let last = frame.sections().last();
-            assert!(matches!(last, Some(Section::Unknown { kind: 20, .. })));
+            assert_eq!(
+                frame.sections().last(),
+                Some(Section::Parcels(vec![parcel]))
+            );
             assert!((1..body.len()).all(|end| Parcel::decode_all(&body[..end]).is_err()));
         }
         assert!(Parcel::decode_all(&[255; 9]).is_err());

@@ -1,12 +1,10 @@
 //! The kinds of section that a frame can carry, and the dispatch from a kind to its body's parser.
 //!
 //! A section is a kind byte, a length and a body. A reader skips the kinds that it does not know,
-//! which lets later releases add sections. The kinds here must parse exactly, or the frame is
-//! dropped. Later kinds have modules of their own, and appear here as [`Section::Unknown`].
-//!
-//! `decode` calls `read_section` for each section of a received gossip frame. Most sections
-//! replicate counts. A count belongs to a *limiter* (a rule's set of counters), an *epoch* (a time
-//! bucket) and an *origin* (the run of a member that counted it), which together are its *scope*.
+//! which lets later releases add sections. Kinds 1 to 15 must parse exactly, or the frame is
+//! dropped. A [control section](Section::is_control) that does not parse is skipped.
+
+use gabion_rule::denied::Denials;
 
 use crate::body::{
     Ack, Digest, DigestRequest, EraIter, FlagIter, Heard, Hello, LimitsIter, NotKept, Rows,
@@ -15,8 +13,11 @@ use crate::body::{
 use crate::error::WireError;
 use crate::spread::{Spread, WholeDigest};
 use crate::varint::Cursor;
+use crate::{
+    FormerKey, LookupDigest, ManualEntry, Parcel, Segment, Status, Tombstone, denials, lookups,
+};
 
-/// The section kinds that [`Section`] has a variant for. Numbers are never reused. spec: wire-14
+/// The kind byte of each [`Section`]. Numbers are never reused. spec: wire-14
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum SectionKind {
@@ -50,6 +51,26 @@ pub enum SectionKind {
     WholeDigest = 13,
     /// [`DigestRequest`] of all origins
     WholeRequest = 14,
+    /// [`Section::Status`]
+    Status = 16,
+    /// [`Section::Tombstones`]
+    Tombstones = 17,
+    /// [`Section::Grants`]
+    Grants = 18,
+    /// [`Section::Denials`]
+    Denials = 19,
+    /// [`Section::Parcels`]
+    Parcels = 20,
+    /// [`Section::Manual`] for keys
+    Manual = 21,
+    /// [`Section::Lookups`]
+    Lookups = 22,
+    /// [`Section::FormerKeys`]
+    FormerKeys = 23,
+    /// [`Section::Manual`] for networks and reasons
+    ClientsAndReasons = 24,
+    /// [`Section::Names`]
+    Names = 25,
 }
 
 impl SectionKind {
@@ -70,13 +91,27 @@ impl SectionKind {
             12 => SectionKind::Spread,
             13 => SectionKind::WholeDigest,
             14 => SectionKind::WholeRequest,
+            16 => SectionKind::Status,
+            17 => SectionKind::Tombstones,
+            18 => SectionKind::Grants,
+            19 => SectionKind::Denials,
+            20 => SectionKind::Parcels,
+            21 => SectionKind::Manual,
+            22 => SectionKind::Lookups,
+            23 => SectionKind::FormerKeys,
+            24 => SectionKind::ClientsAndReasons,
+            25 => SectionKind::Names,
+
             _ => return None,
         })
     }
 }
 
+/// The first kind of the [control sections](Section::is_control).
+pub(crate) const FIRST_CONTROL_KIND: u8 = SectionKind::Status as u8;
+
 /// One validated section of a frame.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Section<'a> {
     /// What the sender has received of the receiver's frames.
     Ack(Ack),
@@ -113,9 +148,26 @@ pub enum Section<'a> {
     WholeDigest(WholeDigest),
     /// [`Section::DigestRequest`] over all origins.
     WholeRequest(DigestRequest<'a>),
-    /// A kind without a variant here. This release reads several such kinds separately, such as the
-    /// status through [`crate::Frame`]. The rest come from a later release, and are skipped and
-    /// counted.
+    /// The sender's clock, release and progress in catching up. spec: wire-90
+    Status(Status),
+    /// Counts that no longer apply, after a key's reset or a member's departure. spec: wire-91
+    Tombstones(Vec<Tombstone>),
+    /// The messages of exact and concurrency limits. spec: wire-93
+    Grants(Segment),
+    /// The keys that the sender has denied. spec: wire-95
+    Denials(Vec<Denials>),
+    /// Single messages, which links do not resend. spec: wire-96
+    Parcels(Vec<Parcel>),
+    /// Manual bans and exemptions, and their reasons. spec: wire-97, wire-102
+    Manual(Vec<ManualEntry>),
+    /// The digests of the sender's lookups, which follow its status. spec: wire-98
+    Lookups(Vec<LookupDigest>),
+    /// Records for usage exports. spec: wire-101
+    FormerKeys(Vec<FormerKey>),
+    /// Customers' names, encrypted together. spec: wire-103
+    Names(&'a [u8]),
+    /// A kind from a later release, or a control section that does not parse. A receiver skips and
+    /// counts it.
     Unknown {
         /// Its kind.
         kind: u8,
@@ -124,18 +176,41 @@ pub enum Section<'a> {
     },
 }
 
-/// Parses one section body, rejecting trailing bytes. spec: wire-15
+impl Section<'_> {
+    /// Whether it is a *control section*, which is any of kind 16 or above. A receiver applies
+    /// these first, because a status or a tombstone changes the meaning of the frame's counts.
+    pub fn is_control(&self) -> bool {
+        matches!(
+            self,
+            Section::Status(_)
+                | Section::Tombstones(_)
+                | Section::Grants(_)
+                | Section::Denials(_)
+                | Section::Parcels(_)
+                | Section::Manual(_)
+                | Section::Lookups(_)
+                | Section::FormerKeys(_)
+                | Section::Names(_)
+                | Section::Unknown { .. }
+        )
+    }
+}
+
+/// Parses one section. spec: wire-15
 pub(crate) fn read_section(kind: u8, body: &[u8]) -> Result<Section<'_>, WireError> {
-    let Some(known) = SectionKind::from_u8(kind) else {
-        // Kind 0 is invalid in every release, so it is an error rather than a later kind.
-        if kind == 0 {
-            return Err(WireError::BadSection);
-        }
-        return Ok(Section::Unknown {
+    let parsed = SectionKind::from_u8(kind)
+        .ok_or(WireError::BadSection)
+        .and_then(|known| read_body(known, body));
+    match parsed {
+        Err(_) if kind >= FIRST_CONTROL_KIND => Ok(Section::Unknown {
             kind,
             len: body.len(),
-        });
-    };
+        }),
+        parsed => parsed,
+    }
+}
+
+fn read_body(known: SectionKind, body: &[u8]) -> Result<Section<'_>, WireError> {
     let mut c = Cursor::new(body);
     let section = match known {
         SectionKind::Ack => Section::Ack(Ack::read(&mut c)?),
@@ -166,6 +241,18 @@ pub(crate) fn read_section(kind: u8, body: &[u8]) -> Result<Section<'_>, WireErr
             }
             Section::WholeRequest(request)
         }
+        // Each of these parsers takes the whole body.
+        SectionKind::Status => return Status::read(body).map(Section::Status),
+        SectionKind::Tombstones => return Tombstone::decode_all(body).map(Section::Tombstones),
+        SectionKind::Grants => return Segment::decode(body).map(Section::Grants),
+        SectionKind::Denials => return denials::decode(body).map(Section::Denials),
+        SectionKind::Parcels => return Parcel::decode_all(body).map(Section::Parcels),
+        SectionKind::Manual | SectionKind::ClientsAndReasons => {
+            return ManualEntry::decode_all(body).map(Section::Manual);
+        }
+        SectionKind::Lookups => return lookups::decode(body).map(Section::Lookups),
+        SectionKind::FormerKeys => return FormerKey::decode_all(body).map(Section::FormerKeys),
+        SectionKind::Names => return Ok(Section::Names(body)),
     };
     if c.is_empty() {
         Ok(section)

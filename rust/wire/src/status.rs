@@ -1,18 +1,14 @@
 //! The status section, in which a member reports its own state to each peer. spec: wire-90
 //!
-//! Older members skip it. [`crate::Frame::sections`] yields it as an unknown section too, and
-//! [`crate::Frame::status`] reads it.
-//!
 //! A status says whether the two members hash keys alike, how the sender's clock behaves, how far a
 //! transfer of all counts has come, and which features the sender has. Later releases added
 //! one-byte fields at the end. A field that is missing reads as 0, and unknown bytes are ignored,
 //! so members of any two releases can read each other's status.
 
 use crate::error::{WireError, WriteError};
+use crate::section::SectionKind;
 use crate::varint::Cursor;
 use crate::writer::FrameWriter;
-
-pub(crate) const STATUS_KIND: u8 = 16;
 
 /// A member's state. Each status replaces those in frames with lower sequence numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -123,7 +119,7 @@ impl FrameWriter<'_> {
     /// # Errors
     /// As [`FrameWriter::ack`].
     pub fn status(&mut self, status: &Status) -> Result<(), WriteError> {
-        self.section(STATUS_KIND, |out| {
+        self.section(SectionKind::Status as u8, |out| {
             out.u32(status.key_fingerprint);
             out.varint(zigzag(status.host_offset_ms));
             out.varint(status.clock_age_ms);
@@ -159,7 +155,7 @@ mod tests {
     use crate::{Header, MAX_FRAME_BYTES, Section, decode};
 
     #[test]
-    fn a_status_round_trips_and_is_an_unknown_section_to_other_readers() {
+    fn a_status_round_trips_within_its_size() {
         for host_offset_ms in [0, 1, -1, i64::MIN, i64::MAX] {
             let status = Status {
                 key_fingerprint: 7,
@@ -181,14 +177,13 @@ mod tests {
             let mut buf = [0; MAX_FRAME_BYTES];
             let mut writer = FrameWriter::new(&mut buf, &Header::new(1, 2, 3, 4), None).unwrap();
             writer.leave().unwrap();
+            let before = writer.remaining();
             writer.status(&status).unwrap();
+            assert!(before - writer.remaining() <= Status::MAX_BYTES);
             let len = writer.finish();
             let frame = decode(&buf[..len]).unwrap();
-            assert_eq!(frame.status(), Some(status));
-            let Some(Section::Unknown { kind: 16, len }) = frame.sections().last() else {
-                panic!("{frame:?}");
-            };
-            assert!(len + 3 <= Status::MAX_BYTES);
+            let applied = Vec::from_iter(frame.sections_to_apply());
+            assert_eq!(applied, [Section::Status(status), Section::Leave]);
         }
     }
 

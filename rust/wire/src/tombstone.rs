@@ -8,18 +8,15 @@
 //!
 //! A *limiter* is a rule's set of counters, an *epoch* is the number of a time bucket, and *cluster
 //! time* is the clock that members keep in step.
-//!
-//! Older members skip the section. [`crate::Frame::sections`] yields it as an unknown section too,
-//! and [`crate::Frame::tombstones`] reads it.
 
 use gabion_rule::Key;
 
 use crate::body::Origin;
 use crate::error::{WireError, WriteError};
+use crate::section::SectionKind;
 use crate::varint::{Cursor, Sink};
 use crate::writer::FrameWriter;
 
-pub(crate) const TOMBSTONES_KIND: u8 = 17;
 const RESET: u8 = 1;
 const RETIREMENT: u8 = 2;
 
@@ -130,7 +127,7 @@ impl FrameWriter<'_> {
     /// # Errors
     /// As [`FrameWriter::ack`].
     pub fn tombstones(&mut self, encoded: &[u8]) -> Result<(), WriteError> {
-        self.section_of_bytes(TOMBSTONES_KIND, encoded)
+        self.section_of_bytes(SectionKind::Tombstones as u8, encoded)
     }
 }
 

@@ -8,8 +8,7 @@
 //! A section is a kind, a length and a body, and the length is a varint that is known only once the
 //! body is written. The writer therefore leaves two bytes, writes the body, and moves it up by one
 //! byte in the rarer case that the length needs two. Nothing counts as written until then, which is
-//! what makes a failure harmless. Sections that older members skip add their own methods in their
-//! own modules.
+//! what makes a failure harmless. Control sections add their own methods in their own modules.
 //!
 //! Most sections replicate counts. A *row* is a key with its count, and a *scope* names the rule,
 //! the time bucket and the member that the rows belong to. A *digest* is a hash over a scope's
@@ -286,8 +285,8 @@ impl<'b> FrameWriter<'b> {
     /// are large enough for any frame, whose initial values are only placeholders.
     ///
     /// # Errors
-    /// [`WriteError`]; an unknown section cannot be copied ([`WriteError::OutOfBounds`]); rows that
-    /// do not all fit are not written at all.
+    /// [`WriteError`]; a [control section](Section::is_control) cannot be copied
+    /// ([`WriteError::OutOfBounds`]); rows that do not all fit are not written at all.
     pub fn copy(&mut self, section: &Section<'_>) -> Result<(), WriteError> {
         match section {
             Section::Ack(s) => self.ack(s),
@@ -349,7 +348,7 @@ impl<'b> FrameWriter<'b> {
                 let n = fill(&mut sums, s.sums);
                 self.whole_request(&s.scope, s.parts_log2, s.first, &sums[..n])
             }
-            Section::Unknown { .. } => Err(WriteError::OutOfBounds("kind")),
+            _ => Err(WriteError::OutOfBounds("kind")),
         }
     }
 

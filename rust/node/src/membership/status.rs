@@ -162,17 +162,24 @@ impl Membership {
         taken
     }
 
+    /// Stores the digests of a peer's lookups, unless frame `seq` has an outdated status.
+    pub(crate) fn keep_lookups(&mut self, link_id: usize, seq: u64, digests: Vec<LookupDigest>) {
+        if let Some(link) = self.links.get_mut(link_id)
+            && link.status.received_seq == seq
+        {
+            link.status.lookups = digests;
+        }
+    }
+
     /// Stores a peer's status and returns how it relates to the last; `None` if it is out of date.
     ///
-    /// `seq` is the number of its frame, and `lookups` has the hashes of the peer's lookups (the
-    /// operator's lists of keys). A status's *revision* changes with each reload that changes the
-    /// peer's limiters.
+    /// `seq` is the number of its frame. A status's *revision* changes with each reload that
+    /// changes the peer's limiters.
     pub(crate) fn keep_status(
         &mut self,
         link_id: usize,
         seq: u64,
         status: Status,
-        lookups: Vec<LookupDigest>,
         cx: &Context,
     ) -> Option<StatusChange> {
         let link = self.links.get_mut(link_id)?;
@@ -180,7 +187,8 @@ impl Membership {
         if !link.status.receive(seq, status) {
             return None;
         }
-        link.status.lookups = lookups;
+        // The same frame lists them again, if the peer still has any.
+        link.status.lookups.clear();
         let change = StatusChange {
             is_first: revision.is_none(),
             has_reloaded: revision.is_some_and(|last| last != status.revision),

@@ -21,8 +21,7 @@
 use std::net::SocketAddr;
 
 use gabion_wire::{
-    Ack, Frame, Header, LookupDigest, Origin, Parcel, Section, Status, WireError, origin_weight,
-    peek_header, read_former, read_lookups, read_manual, read_names, read_parcels,
+    Ack, Frame, Header, Origin, Parcel, Section, Status, WireError, origin_weight, peek_header,
 };
 
 use crate::api::Note;
@@ -118,10 +117,6 @@ impl Node {
     /// A *sparse* header says that the peer *forwards*: it spreads counts through random peers, and
     /// sends keepalives less often, so the link's timeouts must change. Forwarded counts come in
     /// `Spread` sections, and are repaired by *whole* digests, which cover all members' counts.
-    ///
-    /// `Heard` lists the members that the peer cannot reach, `Limits` has hashes of its rules'
-    /// settings, and `Place` is its number under strict pacing. `NotKept` says that it lacks the
-    /// counts that a repair asked for. After a `Leave`, the peer's counts may be compacted sooner.
     fn take_sequenced(
         &mut self,
         link_id: usize,
@@ -143,8 +138,7 @@ impl Node {
             node: header.node,
             incarnation: header.incarnation,
         });
-        self.take_later_sections(link_id, header, frame, sender);
-        for section in frame.sections() {
+        for section in frame.sections_to_apply() {
             let membership = &mut self.membership;
             let repair = &mut self.repair;
             let cx = &mut self.cx;
@@ -170,68 +164,28 @@ impl Node {
                 Section::Spread(spread) => self.on_spread(link_id, &spread),
                 Section::WholeDigest(whole) => repair.on_whole_digest(link_id, &whole, cx),
                 Section::WholeRequest(request) => repair.on_whole_request(link_id, &request, cx),
-                Section::Unknown { .. } => {}
+                Section::Status(status) => self.on_status(link_id, header, status),
+                Section::Lookups(digests) => membership.keep_lookups(link_id, header.seq, digests),
+                Section::Tombstones(tombstones) => self.on_tombstones(link_id, &tombstones),
+                Section::Grants(segment) => self.on_segment(link_id, segment),
+                Section::Denials(denials) => self.on_denials(link_id, denials),
+                Section::Parcels(parcels) => self.on_parcels(sender, parcels),
+                Section::Manual(entries) => self.on_manual(link_id, entries),
+                Section::FormerKeys(entries) => self.on_former(link_id, entries),
+                Section::Names(sealed) => self.registers.names.receive(sealed.to_vec()),
+                Section::Unknown { .. } => cx.stats.sections_unknown += 1,
             }
             self.dispatch_events();
         }
         Ok(())
     }
 
-    /// Takes the sections that were added after [`Section`] was released, and so have no variant in
-    /// it. They are applied before the frame's other sections.
-    fn take_later_sections(
-        &mut self,
-        link_id: usize,
-        header: &Header,
-        frame: &Frame<'_>,
-        sender: u64,
-    ) {
-        let status = frame.status();
-        let tombstones = frame.tombstones();
-        let segment = frame.grants();
-        let denials = frame.denials();
-        let parcels = read_parcels(frame);
-        let manual = read_manual(frame);
-        let former = read_former(frame);
-        let names = read_names(frame);
-        let lookups = read_lookups(frame);
-        // The decoder counts all of these as unknown, so they are subtracted from its count.
-        self.cx.stats.sections_unknown += frame.unknown_sections() as u64
-            - u64::from(status.is_some())
-            - u64::from(tombstones.is_some())
-            - u64::from(segment.is_some())
-            - u64::from(denials.is_some())
-            - u64::from(parcels.is_some())
-            - manual.iter().flatten().count() as u64
-            - u64::from(former.is_some())
-            - u64::from(names.is_some())
-            - u64::from(lookups.is_some());
-        for parcel in parcels.into_iter().flatten() {
+    fn on_parcels(&mut self, sender: u64, parcels: Vec<Parcel>) {
+        for parcel in parcels {
             match parcel {
                 Parcel::Envelope(envelope) => self.parcels.envelopes.push(envelope),
                 parcel => self.parcels.receive(Arrival::Parcel(sender, parcel)),
             }
-        }
-        if let Some(tombstones) = tombstones {
-            self.on_tombstones(link_id, &tombstones);
-        }
-        for entries in manual.into_iter().flatten() {
-            self.on_manual(link_id, entries);
-        }
-        if let Some(entries) = former {
-            self.on_former(link_id, entries);
-        }
-        if let Some(sealed) = names {
-            self.registers.names.receive(sealed);
-        }
-        if let Some(status) = status {
-            self.on_status(link_id, header, status, lookups.unwrap_or_default());
-        }
-        if let Some(segment) = segment {
-            self.on_segment(link_id, segment);
-        }
-        if let Some(denials) = denials {
-            self.on_denials(link_id, denials);
         }
     }
 
@@ -279,16 +233,10 @@ impl Node {
     }
 
     /// Applies a peer's status to its channel, the clock, catching up and any hand-over.
-    fn on_status(
-        &mut self,
-        link_id: usize,
-        header: &Header,
-        status: Status,
-        lookups: Vec<LookupDigest>,
-    ) {
+    fn on_status(&mut self, link_id: usize, header: &Header, status: Status) {
         let Some(change) = self
             .membership
-            .keep_status(link_id, header.seq, status, lookups, &self.cx)
+            .keep_status(link_id, header.seq, status, &self.cx)
         else {
             return;
         };

@@ -2,7 +2,7 @@
 //! spec: link-21
 
 use gabion_node::{Arrival, Config, Input, Note};
-use gabion_wire::{Answer, LeaseRole, Parcel, decode, read_parcels};
+use gabion_wire::{Answer, LeaseRole, Parcel, Section, decode};
 
 use crate::net::{MS, Net, SECOND, addr, config, hour, key, keys, load};
 
@@ -47,7 +47,12 @@ fn envelopes_within(net: &mut Net, duration_ns: u64) -> usize {
     net.tap.clear();
     net.run(duration_ns);
     let frames = net.tap.iter().map(|(_, _, bytes)| decode(bytes).unwrap());
-    let parcels = frames.flat_map(|frame| read_parcels(&frame).unwrap_or_default());
+    let parcels = frames
+        .flat_map(|frame| frame.sections())
+        .flat_map(|section| match section {
+            Section::Parcels(parcels) => parcels,
+            _ => Vec::new(),
+        });
     parcels
         .filter(|parcel| matches!(parcel, Parcel::Envelope(_)))
         .count()

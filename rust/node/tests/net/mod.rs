@@ -397,12 +397,13 @@ fn downgrade(buf: &mut [u8], len: usize, release: OldRelease) -> usize {
     }
     let mut writer = FrameWriter::new(buf, &frame.header, None).unwrap();
     for section in frame.sections() {
-        if !matches!(section, Section::Unknown { .. }) {
-            writer.copy(&section).unwrap();
+        match (section, release) {
+            (Section::Status(status), OldRelease::Number(release)) => {
+                writer.status(&Status { release, ..status }).unwrap()
+            }
+            (section, _) if section.is_control() => {}
+            (section, _) => writer.copy(&section).unwrap(),
         }
-    }
-    if let (Some(status), OldRelease::Number(release)) = (frame.status(), release) {
-        writer.status(&Status { release, ..status }).unwrap();
     }
     writer.finish()
 }

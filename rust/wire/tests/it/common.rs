@@ -54,7 +54,7 @@ impl Model {
             Section::WholeRequest(s) => {
                 Model::WholeRequest(s.scope, s.parts_log2, s.first, s.sums.collect())
             }
-            Section::Unknown { kind, len } => panic!("unknown section {kind} of {len} bytes"),
+            control => panic!("no model of {control:?}"),
         }
     }
 

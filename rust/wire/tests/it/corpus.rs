@@ -33,7 +33,6 @@ fn every_file_of_the_corpus_decodes_or_is_refused() {
         match decode(&bytes) {
             Ok(frame) => {
                 frame.sections().for_each(drop);
-                drop((frame.status(), frame.tombstones(), frame.grants()));
                 valid += 1;
             }
             Err(e) => {

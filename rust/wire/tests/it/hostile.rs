@@ -14,26 +14,25 @@ fn check(bytes: &[u8]) -> Result<(), WireError> {
     assert_eq!(peek_header(bytes), Ok(frame.header));
     let mut buf = [0u8; MAX_FRAME_BYTES];
     let mut w = FrameWriter::new(&mut buf, &frame.header, None).unwrap();
-    let mut unknown = 0;
-    for section in frame.sections() {
-        match section {
-            Section::Unknown { .. } => unknown += 1,
-            known => w.copy(&known).unwrap(),
-        }
+    let (control, copied): (Vec<_>, Vec<_>) = frame.sections().partition(Section::is_control);
+    for section in &copied {
+        w.copy(section).unwrap();
     }
-    assert_eq!(unknown, frame.unknown_sections());
     let n = w.finish();
     let known_flags = FLAG_INTRODUCTION | FLAG_WANT_ACK;
     let flags_known = frame.header.flags & !known_flags == 0;
-    let plain = frame.header.version == VERSION && flags_known && unknown == 0;
+    let plain = flags_known && control.is_empty();
     if plain {
         assert_eq!(&buf[..n], bytes);
     }
-    if let Some(segment) = frame.grants() {
+    for section in control {
+        let Section::Grants(segment) = &section else {
+            continue;
+        };
         let mut w = FrameWriter::new(&mut buf, &frame.header, None).unwrap();
-        w.grants(&segment).unwrap();
+        w.grants(segment).unwrap();
         let n = w.finish();
-        assert_eq!(decode(&buf[..n]).unwrap().grants(), Some(segment));
+        assert_eq!(decode(&buf[..n]).unwrap().sections().next(), Some(section));
     }
     Ok(())
 }
@@ -354,13 +353,13 @@ fn a_section_of_a_later_release_is_skipped_and_counted() {
     bytes[0] |= 0x0f; // a later revision of this layout
     bytes[1] |= 0x08; // a flag that may be ignored
     let frame = decode(&bytes).unwrap();
-    assert_eq!(frame.unknown_sections(), 2);
     let sections: Vec<_> = frame.sections().collect();
     assert_eq!(sections[1], Section::Unknown { kind: 200, len: 2 });
     assert!(matches!(
-        (sections[0], sections[3]),
+        (&sections[0], &sections[3]),
         (Section::Leave, Section::Ack(_))
     ));
+    assert_eq!(sections[2], Section::Unknown { kind: 255, len: 0 });
     assert_eq!(sections.len(), 4);
 }
 

@@ -61,9 +61,13 @@ fn a_flood_on_an_exhausted_key_sends_no_ask() {
     let asks = |world: &World| {
         let frames = world.captured().iter();
         let frames = frames.map(|(.., bytes)| gabion_wire::decode(bytes).unwrap());
-        let messages = frames
-            .filter_map(|frame| frame.grants())
-            .flat_map(|s| s.messages);
+        let messages =
+            frames
+                .flat_map(|frame| frame.sections())
+                .flat_map(|section| match section {
+                    gabion_wire::Section::Grants(segment) => segment.messages,
+                    _ => Vec::new(),
+                });
         messages
             .filter(|m| matches!(m, Message::Ask { .. }))
             .count()
