@@ -94,27 +94,6 @@ impl<'e> Exactness<'e> {
 }
 
 /// Adds `exact`, with the key's `owner`, to each exact rule that applies in an explanation.
-pub fn name_owners(explanation: &mut Value, instance: &impl Instance) {
-    let report = ExactReport::of(instance);
-    let domain = explanation["domain"].as_str().unwrap_or("").to_owned();
-    let Some(descriptors) = explanation
-        .get_mut("descriptors")
-        .and_then(Value::as_array_mut)
-    else {
-        return;
-    };
-    for descriptor in descriptors {
-        for rule in descriptor["rules"].as_array_mut().into_iter().flatten() {
-            if let (Some(name), Some(key)) = (rule["rule"].as_str(), rule["key"].as_str())
-                && let Some(exact) = describe(instance.rules(), report.as_ref(), &domain, name, key)
-            {
-                rule["exact"] = json!(exact);
-            }
-        }
-    }
-}
-
-/// As [`name_owners`], for an explanation that has been parsed.
 pub(crate) fn add_owners(explained: &mut Explained, instance: &impl Instance) {
     let report = ExactReport::of(instance);
     let domain = &explained.domain;

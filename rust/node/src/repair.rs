@@ -52,7 +52,6 @@ use crate::repair::queue::{Repair, Repairs};
 use crate::repair::state::{ALL, Announcer, Job, Session, WholeBackoff};
 use crate::replication::Replication;
 use crate::store::low_half;
-use crate::store::origins::is_archive;
 
 /// Both sides of repair: the repairs that this member runs, and the requests that it serves.
 #[derive(Default)]
@@ -243,9 +242,9 @@ impl Repairer {
                 let idx = origin.and_then(|o| cx.cells.origins().find(o));
                 (own || idx.is_some()) && Self::digest_of(shelf, idx, cx).is_some()
             });
-        let Some(link) = membership.links().get(link_id) else {
+        if membership.links().get(link_id).is_none() {
             return;
-        };
+        }
         let session = &mut self.sessions[link_id];
         if !kept {
             if session.not_kept.len() < MAX_JOBS_PER_LINK {

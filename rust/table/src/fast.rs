@@ -24,7 +24,7 @@ use std::hint::cold_path;
 
 use crate::Table;
 use crate::charge::Act;
-use crate::decide::{is_plausible, position};
+use crate::decide::position;
 use crate::layout::{HEAD, LINE, NARROW_LIMIT, RING, Sub, TAG_LINE};
 use crate::limits::LARGE_FROM_ROWS;
 use crate::mem::{Fault, Mem};
@@ -36,7 +36,7 @@ use crate::word::{
     tat_ahead, with_tat,
 };
 use gabion_admit::{GcraPlan, Outcome, Reading, Verdict, WindowPlan};
-use gabion_rule::{Key, Mode, RuleIdx};
+use gabion_rule::{Key, Mode};
 
 /// The most charges that [`Table::decide_few`] takes.
 pub(crate) const FEW: usize = 8;
@@ -296,33 +296,6 @@ impl<M: Mem> Table<M> {
         charge.verdict = verdict;
         charge.fail_open = fail_open;
         verdict.outcome
-    }
-
-    /// Admits one hit on a token bucket that has a row, under a burst of at most `limit`.
-    ///
-    /// It charges nothing and returns `None` if the hit does not fit, or if the decision needs more
-    /// than this row: the rule has had refunds, which are counted in a second row; or an operator
-    /// may have banned or exempted the key.
-    pub fn admit_hit(
-        &self,
-        rule: RuleIdx,
-        key: Key,
-        limit: Option<u32>,
-        now_ns: u64,
-    ) -> Option<Reading> {
-        let has_time = is_plausible(now_ns);
-        let sub = self.sub(rule).filter(|sub| sub.gcra().is_some())?;
-        if !has_time || self.has_refunds(rule) {
-            return None;
-        }
-        let denied_keys = self.denied_keys();
-        if denied_keys.is_some_and(|keys| keys.may_be_manual(key)) {
-            return None;
-        }
-        let mut charge = Charge::new(rule, key, 1, Mode::Enforce, 0);
-        charge.limit = limit;
-        self.admit_one(sub, &mut charge, now_ns)?;
-        Some(charge.verdict.reading)
     }
 
     /// Charges a token bucket, and adds the hits to the count that is replicated.

@@ -25,8 +25,8 @@ pub(super) struct Reset {
     /// One attribute of a key that has several. Repeat the option for each.
     #[arg(long = "entry", value_name = "KEY=VALUE")]
     entries: Vec<String>,
-    /// For a limit that Envoy sends, such as override:minute: its requests per unit, which members
-    /// of older releases need.
+    /// For a limit that Envoy sends, such as override:minute: its requests per unit, which finds
+    /// the counts that release 0.2 has stored.
     #[arg(long, value_name = "N", requires = "entries", requires = "domain")]
     requests: Option<u32>,
     /// Reset all keys at once. Otherwise, on a terminal, you have five seconds to cancel.

@@ -1,9 +1,5 @@
 //! Keys that look like credentials: masked in the log, in metrics and in the rules.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpListener;
-use std::sync::mpsc::channel;
-
 use gabion_server::cli::client::escaped;
 
 use crate::common::*;

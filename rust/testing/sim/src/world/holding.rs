@@ -8,7 +8,7 @@ use gabion_pump::Command;
 use gabion_rule::queue::Tenant;
 use gabion_rule::{Key, RuleIdx};
 
-use super::{BATCH_NS, World};
+use super::World;
 use crate::member::asking::command;
 
 /// A request that goes through the life cycle at one member.
@@ -92,11 +92,5 @@ impl World {
                 self.submit(index, command(ticket, ended));
             }
         }
-    }
-
-    pub(crate) fn submit(&mut self, index: usize, command: Command) {
-        self.members[index].grants.submit(command);
-        self.note_request(index);
-        self.wake(index, self.now_ns + BATCH_NS);
     }
 }
