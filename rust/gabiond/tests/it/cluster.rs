@@ -148,3 +148,45 @@ fn a_token_bucket_with_another_rate_is_a_difference() {
         assert_eq!(unknown.as_array().map(Vec::len), Some(0));
     }
 }
+
+// spec: link-22
+#[test]
+fn a_peer_older_than_0_5_is_an_error_in_the_log_and_in_the_health() {
+    let new = Member::start_gossiping(RULES);
+    let old = Member::start_gossiping(RULES);
+    let new_address = new.gossip.unwrap();
+    let old_address = old.gossip.unwrap();
+    let relay = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let relay_address = relay.local_addr().unwrap().to_string();
+    // The relay gives one member's frames the version byte of release 0.1, and ends once both
+    // members are silent.
+    relay
+        .set_read_timeout(Some(std::time::Duration::from_secs(30)))
+        .unwrap();
+    std::thread::spawn(move || {
+        let mut frame = [0; 1_200];
+        while let Ok((length, from)) = relay.recv_from(&mut frame) {
+            let to = if from == old_address {
+                frame[0] = 0x10;
+                new_address
+            } else {
+                old_address
+            };
+            relay.send_to(&frame[..length], to).unwrap();
+        }
+    });
+    for member in [&new, &old] {
+        member.scratch.replace("peers", &relay_address);
+    }
+    let line = new.log_line("peers older than release 0.5.0");
+    line.assert_contains("peers_outdated");
+    line.assert_contains(&relay_address);
+    let problem = until("the problem", || {
+        let status = new.snapshot();
+        status["gossip"]["problem"].as_str().map(str::to_owned)
+    });
+    problem.assert_contains("upgrade all members to 0.5.0 first");
+    let state = new.json("GET /ui/state", 200);
+    assert_eq!(state[0]["findings"]["errors"], serde_json::json!([problem]));
+    assert_eq!(new.snapshot()["gossip"]["unreachable_peers"], 1);
+}
