@@ -246,12 +246,7 @@ impl Grants {
             has_watched: false,
         };
         while let Some(event) = books.m.node.poll_channels() {
-            // More changes of a peer's slots are likely to follow.
-            if let (Event::Message(_, Message::Gauge { .. }), Some(slots)) =
-                (event, &mut self.slots)
-            {
-                slots.note_activity(now.mono_ns);
-            }
+            self.note_gauge(event, now);
             self.ownership.handle(event, books, times);
         }
         let is_ready = self.is_ready && !self.is_leaving;
@@ -317,6 +312,15 @@ impl Grants {
     /// Whether the member has exact rules or slots. Otherwise it opens no channels.
     pub fn is_enabled(&self) -> bool {
         !self.rules.is_empty() || self.slots.is_some()
+    }
+
+    /// Polls the slots more often after a peer's gauge, since more changes are likely to follow.
+    fn note_gauge(&mut self, event: Event, now: Now) {
+        if let Event::Message(_, Message::Gauge { .. }) = event
+            && let Some(slots) = &mut self.slots
+        {
+            slots.note_activity(now.mono_ns);
+        }
     }
 
     /// Passes a command to the protocol.
