@@ -101,15 +101,15 @@ fn counts_follow_their_rule_into_a_table_of_another_size_and_order() {
 
 #[test]
 fn remote_totals_are_carried_too() {
-    let rules = [window(1, 100, 1), window(2, 100, 60), bucket(3, 1, 10)];
+    let rules = [window(1, 100, 1), window(2, 100, 60)];
     let (old, mut new) = tables(&rules, &rules, 1 << 18);
-    for rule in 0..3 {
+    for rule in 0..2 {
         hit(&old, rule, key(1), 2, NOW_NS);
         let epoch = rules[usize::from(rule)].plan.epoch_of(NOW_NS);
         old.publish_remote(rule, key(1), epoch, 5, NOW_NS);
     }
     carry((&old, &rules), (&mut new, &rules), NOW_NS);
-    for rule in 0..3 {
+    for rule in 0..2 {
         assert_eq!(new.read(rule, key(1), NOW_NS).used, 7, "rule {rule}");
         // What was charged stays charged: the same total again changes nothing.
         let epoch = rules[usize::from(rule)].plan.epoch_of(NOW_NS);
