@@ -167,5 +167,3 @@ body!([] tonic::body::Body => Self, |body: Self, guard: Option<Guard>| match gua
 }, |text| Self::new(full(text)));
 #[cfg(feature = "tower-http")]
 body!([B, C, D, E, F] tower_http::trace::ResponseBody<B, C, D, E, F>);
-#[cfg(feature = "tower-http")]
-body!([B, C, D, E, F] tower_http_06::trace::ResponseBody<B, C, D, E, F>);

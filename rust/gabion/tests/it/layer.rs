@@ -140,11 +140,6 @@ async fn common_bodies_carry_responses_and_denials() {
         tower_http::trace::TraceLayer::new_for_http().layer(Answer(full)),
         "ok"
     );
-    #[cfg(feature = "tower-http")]
-    check!(
-        tower_http_06::trace::TraceLayer::new_for_http().layer(Answer(full)),
-        "ok"
-    );
 }
 
 #[tokio::test]
