@@ -43,10 +43,6 @@ pub trait Instance {
     /// The memory of its counter tables.
     type Mem: Mem;
 
-    /// Whether `gabion_gossip_events_total` repeats the counters that have their own family. nginx
-    /// keeps those series because release 0.1 exported them.
-    const REPEATS_GOSSIP_EVENTS: bool = false;
-
     /// The active rules.
     fn rules(&self) -> &RuleTable;
 

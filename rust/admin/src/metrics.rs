@@ -93,8 +93,6 @@ impl Scrape {
         let keys = Limit::all(instance).find_map(|limit| limit.denied_keys());
         let dropped = keys.map_or(0, |keys| keys.bans_dropped());
         let count = instance.rules().rules().len();
-        // nginx also exports some gossip counters in a second family, as release 0.1 did.
-        let repeat = I::REPEATS_GOSSIP_EVENTS;
 
         let lookups = gabion_lists::statuses(instance.rules(), &status);
         let totals = instance.events().map(events::Totals::of);
@@ -115,7 +113,7 @@ impl Scrape {
             tables(&summary.tables, page)?;
             state_file(&summary, page)?;
             gossip::write(&status, peers_max, page)?;
-            gossip::events(&status, repeat, page)
+            gossip::events(&status, page)
         })
     }
 

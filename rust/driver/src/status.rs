@@ -127,10 +127,32 @@ pub fn read_leniently<T: DeserializeOwned + Default>(json: &Value) -> T {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NamedCounts(pub BTreeMap<String, u64>);
 
+/// The counters whose field in the status is plainer than their metric label, on which alerts rely.
+pub(crate) const FIELDS_OF_LABELS: [(&str, &str); 7] = [
+    ("news_overflow", "update_overflow"),
+    ("refused_shelves", "refused_epochs"),
+    ("refused_strangers", "refused_unknown_senders"),
+    ("shelves", "epochs"),
+    ("socket_faults", "socket_errors"),
+    ("spread_bytes", "forwarding_bytes"),
+    ("spread_rounds", "forwarding_rounds"),
+];
+
+fn field_of(label: &str) -> &str {
+    let renamed = FIELDS_OF_LABELS.iter().find(|(known, _)| *known == label);
+    renamed.map_or(label, |(_, field)| field)
+}
+
 impl NamedCounts {
+    /// Collects counters that are named by their metric labels.
+    pub(crate) fn new<'n>(counters: impl Iterator<Item = (&'n str, u64)>) -> Self {
+        let fields = counters.map(|(label, count)| (field_of(label).to_owned(), count));
+        Self(fields.collect())
+    }
+
     /// The value of a counter; 0 if the writer's release lacks it.
     pub fn get(&self, name: &str) -> u64 {
-        self.0.get(name).copied().unwrap_or(0)
+        self.0.get(field_of(name)).copied().unwrap_or(0)
     }
 }
 

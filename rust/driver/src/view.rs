@@ -20,27 +20,6 @@ pub(crate) fn hex(n: u64) -> String {
     format!("{n:016x}")
 }
 
-/// Pairs of a counter's released name and a plainer name. Both appear, so that existing readers of
-/// the status keep working.
-const ALIASES: [(&str, &str); 7] = [
-    ("news_overflow", "update_overflow"),
-    ("refused_shelves", "refused_epochs"),
-    ("refused_strangers", "refused_unknown_senders"),
-    ("shelves", "epochs"),
-    ("socket_faults", "socket_errors"),
-    ("spread_bytes", "forwarding_bytes"),
-    ("spread_rounds", "forwarding_rounds"),
-];
-
-fn named<'n>(counters: impl Iterator<Item = (&'n str, u64)>) -> NamedCounts {
-    let counters = counters.flat_map(|(name, count)| {
-        let alias = ALIASES.iter().find(|(old, _)| *old == name);
-        let names = [name].into_iter().chain(alias.map(|(_, alias)| *alias));
-        names.map(move |name| (name.to_owned(), count))
-    });
-    NamedCounts(counters.collect())
-}
-
 impl DriverStats {
     /// Every counter with its stable name.
     pub fn named(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
@@ -100,9 +79,9 @@ impl DriverSnapshot {
             members: Some(self.bounds.members),
             unreachable_peers: self.bounds.unreachable,
             clock_correction_ns: self.clock_correction_ns,
-            node_counters: named(self.node_stats.named()),
-            pump_counters: named(self.pump_stats.named()),
-            driver_counters: named(self.stats.named()),
+            node_counters: NamedCounts::new(self.node_stats.named()),
+            pump_counters: NamedCounts::new(self.pump_stats.named()),
+            driver_counters: NamedCounts::new(self.stats.named()),
             ..GossipStatus::default()
         };
         // A `Value` has its keys sorted, which is the order that users see.
@@ -175,7 +154,7 @@ fn source_status(source: &HealthView) -> DiscoveryStatus {
         source: source.source.to_owned(),
         peers: source.peers,
         age_s: source.age_s,
-        errors: named(source.errors.iter().copied()),
+        errors: NamedCounts::new(source.errors.iter().copied()),
     }
 }
 
@@ -211,12 +190,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_alias_repeats_an_existing_counter() {
-        let (node, driver) = (gabion_node::NodeStats::default(), DriverStats::default());
-        let names = node.named().chain(driver.named()).map(|(name, _)| name);
-        let json = json!(named(names.zip(1..)));
-        for (name, alias) in ALIASES {
-            assert!(json[name].is_u64() && json[name] == json[alias], "{name}");
+    fn a_renamed_counter_appears_once_and_is_found_by_its_label() {
+        let node = gabion_node::NodeStats::default();
+        let driver = DriverStats::default();
+        let labels = node.named().chain(driver.named()).map(|(label, _)| label);
+        let counts = NamedCounts::new(labels.zip(1..));
+        let json = json!(counts);
+        for (label, field) in crate::status::FIELDS_OF_LABELS {
+            assert!(json.get(label).is_none(), "{label}");
+            assert_eq!(json[field], counts.get(label), "{label}");
         }
     }
 

@@ -331,9 +331,6 @@ impl<'a, M: Mem> Member<'a, M> {
 impl<M: Mem> Instance for Member<'_, M> {
     type Mem = M;
 
-    // Release 0.1 exported these series.
-    const REPEATS_GOSSIP_EVENTS: bool = true;
-
     fn rules(&self) -> &RuleTable {
         &self.view.catalog.table
     }

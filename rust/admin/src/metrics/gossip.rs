@@ -327,9 +327,8 @@ fn by_cause(
     causes.map(|event| ([("cause", event.name)], event.count))
 }
 
-/// Writes the remaining counters. With `repeat`, which nginx sets to keep the series of release
-/// 0.1, `gabion_gossip_events` also includes the counters that have a family of their own.
-pub(super) fn events(state: &GossipStatus, repeat: bool, page: &mut Page<'_, '_>) -> fmt::Result {
+/// Writes the remaining counters.
+pub(super) fn events(state: &GossipStatus, page: &mut Page<'_, '_>) -> fmt::Result {
     let mut all = read_events(state, Part::Node, NodeStats::default().named());
     all.retain(|event| !is_gauge(event.name));
     for (name, help) in [
@@ -357,7 +356,7 @@ pub(super) fn events(state: &GossipStatus, repeat: bool, page: &mut Page<'_, '_>
         Part::Driver,
         DriverStats::default().named(),
     ));
-    all.retain(|event| repeat || !has_own_family(event.part, event.name));
+    all.retain(|event| !has_own_family(event.part, event.name));
     let series = all.iter().map(|event| {
         (
             [("event", event.name), ("part", event.part.name())],

@@ -22,21 +22,21 @@ status.gossip: bound clock_correction_ns differences discovered_peers discovery 
 status.gossip.differences: digest peer peer_digest peer_node rule
 status.gossip.discovery: age_s errors peers source
 status.gossip.driver_counters: bind_failures binds discovery_ended notes peer_sets receive_errors
-  received received_bytes restarts send_errors send_waits sent sent_bytes socket_faults turns
+  received received_bytes restarts send_errors send_waits sent sent_bytes socket_errors turns
 status.gossip.node_counters: ack_frames_out bad_count bad_epoch bad_header bad_mac bad_origin
   bad_section bad_varint bad_version bytes_in bytes_out cell_bytes cells cells_max clock_slews
   clock_steps cold_overflow digests_in digests_matched digests_mismatched digests_out
-  drop_future_epoch drop_old_epoch drop_own drop_unknown_limiter drop_unproven
-  effects_dropped empty_section forwarding frames_in frames_lost frames_out heartbeats_out hellos_in
-  hellos_out log_overruns news_overflow not_introduced not_kept_in not_kept_out not_signed origins
+  drop_future_epoch drop_old_epoch drop_own drop_unknown_limiter drop_unproven effects_dropped
+  empty_section forwarding frames_in frames_lost frames_out heartbeats_out hellos_in hellos_out
+  log_overruns update_overflow not_introduced not_kept_in not_kept_out not_signed origins
   other_session own_node packets_built packets_given_up peers_up refused_full refused_origin_share
-  refused_origins refused_peers refused_provisional refused_registers refused_replies
-  refused_shelves refused_strangers registers registers_newer registers_out repairs_backed_off
-  repairs_started repairs_timed_out replayed requests_in requests_out requests_refused rounds
-  rows_forwarded rows_in rows_out rows_published rows_raised rows_relayed rows_repaired rows_resent
-  rto_expired section_overrun sections_unknown shelves spread_bytes spread_rounds staleness_ns
-  too_long too_many_sections too_old too_short unexpected_signature unknown_flag unknown_key
-  unknown_source void_cells wrong_cluster
+  refused_origins refused_peers refused_provisional refused_registers refused_replies refused_epochs
+  refused_unknown_senders registers registers_newer registers_out repairs_backed_off repairs_started
+  repairs_timed_out replayed requests_in requests_out requests_refused rounds rows_forwarded rows_in
+  rows_out rows_published rows_raised rows_relayed rows_repaired rows_resent rto_expired
+  section_overrun sections_unknown epochs forwarding_bytes forwarding_rounds staleness_ns too_long
+  too_many_sections too_old too_short unexpected_signature unknown_flag unknown_key unknown_source
+  void_cells wrong_cluster
 status.gossip.peers: address backlog clock_offset_ns configured differences_left_off
   frames_in_flight hears_us incarnation last_heard_ms_ago node rtt_ns rules_not_here staleness_ns up
 status.gossip.pump_counters: bases_refused bases_set early_kept early_refused remote_claims

@@ -179,7 +179,7 @@ pub(super) async fn sending_fails(
         .number("/gossip/driver_counters/send_errors")
         .await?
         + lab.members[0]
-            .number("/gossip/driver_counters/socket_faults")
+            .number("/gossip/driver_counters/socket_errors")
             .await?;
     checks.holds("failed sends are counted", failed > 0, failed);
     lab.net.refuse_sending(0, false)?;
