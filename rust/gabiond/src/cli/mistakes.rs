@@ -163,13 +163,7 @@ pub(super) fn with_file_advice(file: Option<&Path>, error: String) -> String {
             None => format!("{error}\nTo write a first configuration, run: gabiond init"),
         };
     }
-    match command().find_subcommand(file) {
-        Some(subcommand) => format!(
-            "{error}\n`{subcommand}` is a file here, so gabiond read it as a configuration. To use \
-             the command `gabiond {subcommand}`, change to another directory."
-        ),
-        None => error,
-    }
+    error
 }
 
 /// A YAML file beside `missing` whose name is nearly the same, apart from its suffix.

@@ -6,9 +6,6 @@
 //!
 //! This module rewrites such a command line to `gabiond --reference-env` before clap parses it. It
 //! keeps gabiond's own options, and collects the other arguments for a notice.
-//!
-//! It also keeps the subcommands `demo` and `init` from changing the meaning of a command line that
-//! served a configuration before they existed.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -27,9 +24,6 @@ const IMAGE_DEFAULT: [&str; 3] = [
     "limits: []",
 ];
 
-/// The subcommands whose names release 0.4.0 took for files.
-const LATER_COMMANDS: [&str; 2] = ["demo", "init"];
-
 /// The command line that gabiond should act on, and whether it acts as `ratelimit`. The `Alias` is
 /// `Some` if it does, with the arguments that were ignored.
 pub(super) fn arguments(mut words: Vec<OsString>) -> (Vec<OsString>, Alias) {
@@ -46,21 +40,10 @@ pub(super) fn arguments(mut words: Vec<OsString>) -> (Vec<OsString>, Alias) {
         .iter()
         .any(|word| word.as_encoded_bytes().starts_with(b"--reference"));
     let first = words.get(1).map(Path::new);
-    let is_later =
-        first.is_some_and(|word| LATER_COMMANDS.iter().any(|name| word.as_os_str() == *name));
-    // `gabiond demo` still serves a file named `demo`, if there is one.
-    let is_file = is_later && first.is_some_and(is_configuration);
-    // As `ratelimit`, `demo` and `init` are not commands, but are ignored like other arguments.
-    let is_command = first.is_some_and(|word| command.find_subcommand(word).is_some())
-        && !(is_file || (is_later && is_named));
-    // The command line for gabiond as itself. `--config` keeps clap from seeing a subcommand.
-    let mut own_words = words.clone();
-    if is_file {
-        own_words.insert(1, "--config".into());
-    }
+    let is_command = first.is_some_and(|word| command.find_subcommand(word).is_some());
     // A subcommand or a `--reference` option shows that the line was written for gabiond.
     if words.is_empty() || is_command || has_reference {
-        return (own_words, is_named.then(Vec::new));
+        return (words, is_named.then(Vec::new));
     }
     let sorted = Sorted::of(&command, &words[1..]);
     let config = sorted
@@ -71,7 +54,7 @@ pub(super) fn arguments(mut words: Vec<OsString>) -> (Vec<OsString>, Alias) {
     // Under its own name, gabiond stands in only if it has no rules of its own, and the environment
     // points to the rules of envoyproxy/ratelimit, as `RUNTIME_ROOT` does.
     if !is_named && (has_config || has_rules || source_variable().is_none()) {
-        return (own_words, None);
+        return (words, None);
     }
     let start = [words[0].clone(), "--reference-env".into()];
     let words = start.into_iter().chain(config).chain(sorted.known);

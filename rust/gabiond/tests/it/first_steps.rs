@@ -1,4 +1,4 @@
-//! `gabiond demo` and `gabiond init`, and files that have those names.
+//! `gabiond demo` and `gabiond init`.
 
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::symlink;
@@ -145,30 +145,4 @@ fn init_overwrites_nothing() {
     assert!(!folder.0.join("-").exists());
     let spaced = run_in(&folder, &["init", "my limits"]).stdout;
     String::from_utf8_lossy(&spaced).assert_contains("gabiond './my limits'");
-}
-
-#[test]
-fn a_file_named_like_a_later_command_is_still_served() {
-    let config = "envoy_bind: 127.0.0.1:0\nadmin_bind: 127.0.0.1:0\nlimits:\n\
-                  - {name: mine, domain: d, rate: 1r/s, descriptors: [{key: k}]}\n";
-    for name in ["demo", "init"] {
-        for arguments in [
-            &[name][..],
-            &[name, "--log", "info"],
-            &["--log", "info", name],
-            &["--config", name],
-        ] {
-            let folder = Scratch::new();
-            folder.file(name, config);
-            let mut command = gabiond();
-            command.current_dir(&folder.0).args(arguments);
-            let member = Member::spawn(command, folder);
-            assert_eq!(member.snapshot()["rules"][0]["name"], "mine");
-        }
-        // Without any option; the error shows that the file was read.
-        let folder = Scratch::new();
-        folder.file(name, "limits: 7");
-        ended_with(&run_in(&folder, &[name]), 1)
-            .assert_contains_all(&[&format!("{name}:1:9: limits"), "is a file here"]);
-    }
 }
