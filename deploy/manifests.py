@@ -262,8 +262,6 @@ def check_gabiond(m, workload, container, mounted):
                              capture_output=True, text=True, check=False)
     if checked.returncode != 0:
         m.bad(workload, f"gabiond refuses its configuration: {checked.stdout}{checked.stderr}")
-    if "not needed" in checked.stderr:
-        m.bad(workload, f"a setting of it does nothing: {checked.stderr}")
     if config["gossip"]["cluster_id"] != pod_labels(workload).get(MEMBER):
         m.bad(workload, f"it is of cluster {config['gossip']['cluster_id']}, its label is not")
     budget = pod_spec(workload)["terminationGracePeriodSeconds"]
@@ -330,8 +328,6 @@ def check_nginx(m, workload, container, mounted):
                              capture_output=True, text=True, check=False)
     if checked.returncode != 0:
         m.bad(workload, f"nginx refuses {name}: {checked.stderr}")
-    if "not needed" in checked.stderr:
-        m.bad(workload, f"a setting of {name} does nothing: {checked.stderr}")
 
 
 def check_programs(m):

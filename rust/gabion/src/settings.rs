@@ -3,8 +3,7 @@
 //!
 //! A setting is `section.key` in the YAML of gabiond and the Envoy module, and `gabion_section_key`
 //! in nginx. Each of those readers goes through `SETTINGS`, parses a value by its `Syntax`, checks
-//! its range, and calls `Setting::apply` to store it in a `Tuning`. Some settings have no effect,
-//! and are accepted so that older configurations still load.
+//! its range, and calls `Setting::apply` to store it in a `Tuning`.
 //!
 //! `Missing` has the warnings about advisable settings that a configuration lacks.
 
@@ -53,8 +52,6 @@ enum Effect {
     Fanout,
     /// Sets `Tuning::peers_max`. A value above `MAX_PEERS` is lowered, with a notice.
     PeerCapacity,
-    /// Accepted for compatibility, with the reason why it is not needed.
-    Ignored(&'static str),
 }
 
 /// One numeric setting.
@@ -82,12 +79,6 @@ const fn setting(
         effect,
     }
 }
-
-const fn ignored(path: &'static str, reason: &'static str) -> Setting {
-    setting(path, Syntax::Size, ANY_COUNT, Effect::Ignored(reason))
-}
-
-const NO_QUEUE: &str = "there is no queue: updates go through the table";
 
 /// Every shared numeric setting.
 pub const SETTINGS: &[Setting] = &[
@@ -129,21 +120,6 @@ pub const SETTINGS: &[Setting] = &[
         ANY_COUNT,
         Effect::PeerCapacity,
     ),
-    setting(
-        "gossip.tick_interval",
-        Syntax::Duration,
-        0..=HOUR_NS,
-        Effect::Ignored("the driver polls every 1 to 10 ms automatically"),
-    ),
-    ignored("gossip.max_payload_bytes", "frames have up to 1,200 bytes"),
-    ignored("gossip.max_cells_per_frame", "frames are limited by size"),
-    ignored("gossip.max_cells_per_tick", "the error budget paces gossip"),
-    ignored("gossip.send_queue_capacity", NO_QUEUE),
-    ignored("gossip.limit_queue_capacity", NO_QUEUE),
-    ignored("storage.rule_dictionary_capacity", "rules need none"),
-    ignored("storage.node_dictionary_capacity", "it is fixed at 4,096"),
-    ignored("storage.local_dirty_capacity", NO_QUEUE),
-    ignored("storage.forwarded_dirty_capacity", NO_QUEUE),
 ];
 
 impl Setting {
@@ -162,7 +138,6 @@ impl Setting {
         match self.effect {
             Effect::Set(set) => set(to, value),
             Effect::Fanout => to.tunables.fanout = Fanout::of_number(value),
-            Effect::Ignored(reason) => return Some(format!("accepted and not needed: {reason}")),
             Effect::PeerCapacity => {
                 // Other limiters write 0 for "no limit", so 0 keeps the default.
                 let count = usize::try_from(value).ok().filter(|count| *count > 0)?;

@@ -1,7 +1,6 @@
 //! The directives of the `http` and `stream` levels, which together configure the whole instance.
 //!
-//! An invalid or repeated directive is rejected with its value and a fix. Settings that other
-//! limiters need but this one does not are validated, then ignored with a notice. The files that
+//! An invalid or repeated directive is rejected with its value and a fix. The files that
 //! directives name are read here.
 //!
 //! `ffi::conf` calls `Settings::apply` for each directive as nginx parses it, and `ffi::build`
@@ -115,10 +114,8 @@ pub struct Settings {
     pub peer_names: Vec<PeerAddress>,
     /// `gabion_peers_file`.
     pub peers_file: Option<PathBuf>,
-    /// The first name of `gabion_discovery_dns`.
-    pub dns: Option<(String, u16)>,
-    /// The further names of `gabion_discovery_dns`.
-    pub more_dns: Vec<PeerAddress>,
+    /// `gabion_discovery_dns`.
+    pub dns: Vec<PeerAddress>,
     /// `gabion_discovery_kubernetes` and related directives.
     pub kubernetes: Kubernetes,
     /// `gabion_discovery_self_addr`.
@@ -190,8 +187,7 @@ impl Default for Settings {
             peers: Vec::new(),
             peer_names: Vec::new(),
             peers_file: None,
-            dns: None,
-            more_dns: Vec::new(),
+            dns: Vec::new(),
             kubernetes: Kubernetes::default(),
             self_addr: None,
             node_id_seed: None,
@@ -221,7 +217,7 @@ impl Default for Settings {
 }
 
 /// The directives that [`Settings::apply`] accepts, for nginx's command table.
-pub const DIRECTIVES: [&str; 40] = [
+pub const DIRECTIVES: [&str; 37] = [
     "gabion_limit_zone",
     "gabion_limit_rule",
     "gabion_rules_file",
@@ -231,17 +227,11 @@ pub const DIRECTIVES: [&str; 40] = [
     "gabion_peers_file",
     "gabion_gossip_bind",
     "gabion_gossip_cluster",
-    "gabion_gossip_tick_interval",
     "gabion_gossip_fanout",
     "gabion_gossip_target_err_bps",
     "gabion_gossip_min_emit_interval",
     "gabion_gossip_heartbeat_interval",
     "gabion_gossip_packets_per_second",
-    "gabion_gossip_max_payload_bytes",
-    "gabion_gossip_max_cells_per_frame",
-    "gabion_gossip_max_cells_per_tick",
-    "gabion_gossip_send_queue_capacity",
-    "gabion_gossip_limit_queue_capacity",
     "gabion_auth_key_file",
     "gabion_key_secret_file",
     "gabion_discovery_dns",
@@ -251,21 +241,12 @@ pub const DIRECTIVES: [&str; 40] = [
     "gabion_discovery_namespace_allow",
     "gabion_discovery_service_allow",
     "gabion_storage_max_cells",
-    "gabion_storage_rule_dictionary_capacity",
-    "gabion_storage_node_dictionary_capacity",
-    "gabion_storage_local_dirty_capacity",
-    "gabion_storage_forwarded_dirty_capacity",
     "gabion_storage_peer_capacity",
-    "gabion_storage_max_descriptor_count",
     "gabion_storage_max_descriptor_bytes",
     "gabion_storage_max_key_bytes",
     "gabion_runtime_rng_seed",
     "gabion_node_id_seed",
     "gabion_runtime_member_place",
-];
-
-/// The directives added since 0.1. The length of [`DIRECTIVES`] is part of its public type.
-pub const LATER_DIRECTIVES: &[&str] = &[
     "gabion_admin_token_file",
     events::CA_FILE,
     events::TOKEN_FILE,
@@ -333,15 +314,8 @@ impl Settings {
         Ok(())
     }
 
-    /// The first name goes into `dns`, a public field with room for only one, and the rest into
-    /// `more_dns`.
     fn add_dns_names(&mut self, args: &[&str]) -> Result<(), ConfError> {
-        for name in words("gabion_discovery_dns", args, peer)? {
-            match self.dns {
-                None => self.dns = Some((name.host(), name.port())),
-                Some(_) => self.more_dns.push(name),
-            }
-        }
+        add(&mut self.dns, words("gabion_discovery_dns", args, peer)?);
         Ok(())
     }
 
@@ -436,11 +410,6 @@ impl Settings {
                     .map_err(|_| ConfError::new(name, text, "expected a time from 100ms to 24h"))?;
                 self.state_interval_ns = Some(interval_ns);
             }
-            "gabion_storage_max_descriptor_count" => {
-                size_of(name, text, 0..=u64::from(u32::MAX))?;
-                let notice = "accepted and not needed: a request has as many as it has rules";
-                self.notices.push(format!("\"{name}\" is {notice}"));
-            }
             "gabion_storage_max_descriptor_bytes" => {
                 self.descriptor_bytes_max = size_of(name, text, bytes)?;
             }
@@ -514,7 +483,7 @@ impl Settings {
             .extend(self.state_file().and_then(|file| file.warning()));
         self.finish_kubernetes()?;
         let discovers =
-            !self.listed_peers().is_empty() || self.dns.is_some() || self.peers_file.is_some();
+            !self.listed_peers().is_empty() || !self.dns.is_empty() || self.peers_file.is_some();
         let Some(bind) = self.bind else {
             if discovers {
                 let why = "peers are configured but gossip has no bind address; write \

@@ -104,9 +104,6 @@ fn entries() -> Vec<[String; 3]> {
     for cells in rows(DIRECTIVES, "Tuning") {
         entries.push([cells[0].clone(), cells[1].clone(), "http".to_owned()]);
     }
-    for name in spans(&section(DIRECTIVES, "Ignored directives")) {
-        entries.push([format!("{name} VALUE"), String::new(), "http".to_owned()]);
-    }
     entries
 }
 
@@ -138,11 +135,6 @@ fn reference() -> BTreeMap<String, Row> {
 fn the_reference_has_every_directive_with_its_contexts_and_no_other() {
     let mut known: BTreeMap<&str, &str> = BTreeMap::from(OWN);
     known.extend(settings::DIRECTIVES.map(|name| (name, "http")));
-    known.extend(
-        settings::LATER_DIRECTIVES
-            .iter()
-            .map(|name| (*name, "http")),
-    );
     known.extend(level::DIRECTIVES.map(|name| (name, ANY_LEVEL)));
     let reference = reference();
     for (name, contexts) in &known {

@@ -36,18 +36,15 @@ fn the_smallest_file_has_defaults() {
 }
 
 #[test]
-fn a_deployed_file_with_every_knob_loads_and_says_what_is_not_needed() {
+fn a_deployed_file_with_every_knob_loads() {
     let text = format!(
         "envoy_bind: 127.0.0.1:0\nadmin_bind: off\ndrain_timeout: 2s\nresponse_headers: always\n\
          {LIMITS}\
-         gossip: {{bind: ':7946', cluster_id_hash: '0x1f', tick_interval: 10ms, fanout: 3, \
-         target_err_bps: 50, min_emit_interval: 2ms, max_payload_bytes: 1400, \
-         max_cells_per_frame: 64, max_cells_per_tick: 256, send_queue_capacity: 256, \
-         limit_queue_capacity: 1024}}\n\
+         gossip: {{bind: ':7946', cluster_id_hash: '0x1f', fanout: 3, \
+         target_err_bps: 50, min_emit_interval: 2ms}}\n\
          discovery: {{static: ['10.0.0.1:7946', '[::1]:7946'], dns: 'gabion.example:7946', \
          file: /etc/peers, self_addr: '10.0.0.9:7946', namespace_allow: [a], service_allow: b}}\n\
-         storage: {{max_cells: 100000, rule_dictionary_capacity: 10, \
-         node_dictionary_capacity: 10, local_dirty_capacity: 10, forwarded_dirty_capacity: 10, \
+         storage: {{max_cells: 100000, \
          peer_capacity: 10, max_descriptor_count: 8, max_descriptor_bytes: 4k, \
          max_key_bytes: 1024, table_bytes: 8m}}\n\
          runtime: {{rng_seed: 7, node_id_seed: web-1, worker_threads: 3, \
@@ -172,9 +169,9 @@ gossip.cluster_id_hash | 18446744073709551616
 gossip.cluster_id_hash | -1
 gossip.cluster_id_hash | 1, cluster_id: a | keep one of them
 gossip.target_err_bps | 10001
-gossip.send_queue_capacity | 4294967296
+gossip.fanout | 4294967296
 gossip.fanout | some
-gossip.tick_interval | 10
+gossip.tick_interval | 10ms | unknown key
 discovery | {static: ['10.0.0.1:1']} | requires a gossip section
 discovery.dns | 'a b:1'
 discovery.static | ['10.0.0.1:0']

@@ -50,12 +50,7 @@ const ANY_LEVEL: u32 = NGX_STREAM_MAIN_CONF | NGX_STREAM_SRV_CONF;
 const REJECTED: ngx_int_t = NGX_STREAM_SERVICE_UNAVAILABLE as _;
 
 const GROUPS: Groups = &[
-    // The settings are in two lists only because the first one's length is public.
     (&settings::DIRECTIVES, NGX_STREAM_MAIN_CONF | NGX_CONF_1MORE),
-    (
-        settings::LATER_DIRECTIVES,
-        NGX_STREAM_MAIN_CONF | NGX_CONF_1MORE,
-    ),
     (
         &["gabion", "gabion_limit", "gabion_log_level"],
         ANY_LEVEL | NGX_CONF_1MORE,

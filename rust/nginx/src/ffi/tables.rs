@@ -43,12 +43,7 @@ const ANY_LEVEL: u32 = NGX_HTTP_MAIN_CONF | NGX_HTTP_SRV_CONF | NGX_HTTP_LOC_CON
 pub(super) type Groups = &'static [(&'static [&'static str], u32)];
 
 const GROUPS: Groups = &[
-    // The settings are in two lists only because the first one's length is public.
     (&settings::DIRECTIVES, NGX_HTTP_MAIN_CONF | NGX_CONF_1MORE),
-    (
-        settings::LATER_DIRECTIVES,
-        NGX_HTTP_MAIN_CONF | NGX_CONF_1MORE,
-    ),
     (&level::DIRECTIVES, ANY_LEVEL | NGX_CONF_1MORE),
     (
         &[Family::Req.zone_directive(), Family::Conn.zone_directive()],

@@ -8,7 +8,7 @@
 use std::net::SocketAddr;
 
 use gabion::cluster::{Cluster, Peers};
-use gabion_discovery::{KubernetesPeers, PeerAddress, PeerSet};
+use gabion_discovery::{KubernetesPeers, PeerSet};
 use gabion_driver::GossipStatus;
 use gabion_node::FormerPeer;
 use gabion_node::limits::FORMER_PEER_NS;
@@ -46,13 +46,9 @@ pub(super) fn former_peers<M: Mem>(lead: &Zone<M>) -> Vec<FormerPeer> {
 
 /// The peer sources that the settings name.
 pub(super) fn peers(settings: &Settings, bind: SocketAddr, remembered: PeerSet) -> Peers {
-    let first = settings
-        .dns
-        .iter()
-        .map(|(name, port)| PeerAddress::new(name, *port));
     Peers {
         listed: settings.listed_peers(),
-        dns: first.chain(settings.more_dns.clone()).collect(),
+        dns: settings.dns.clone(),
         file: settings.peers_file.clone(),
         other: settings.kubernetes.wanted().map(|(watched, place, max)| {
             let pods = KubernetesPeers::new(watched, place, bind, settings.self_addr);

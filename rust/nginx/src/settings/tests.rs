@@ -7,32 +7,21 @@ fn apply(settings: &mut Settings, line: &str) -> Result<(), ConfError> {
 }
 
 #[test]
-fn a_configuration_as_deployed_loads_and_unneeded_knobs_are_noted() {
+fn a_configuration_as_deployed_loads() {
     let mut settings = Settings::default();
     for line in [
         "gabion_limit_zone zone=api:64m",
         "gabion_limit_rule ip $binary_remote_addr rate=10r/s",
         "gabion_gossip_bind 127.0.0.1:7946",
         "gabion_gossip_cluster 0x1f",
-        "gabion_gossip_tick_interval 10ms",
         "gabion_gossip_fanout auto",
         "gabion_gossip_target_err_bps 100",
         "gabion_gossip_min_emit_interval 1ms",
-        "gabion_gossip_max_payload_bytes 1200",
-        "gabion_gossip_max_cells_per_frame 64",
-        "gabion_gossip_max_cells_per_tick 1k",
-        "gabion_gossip_send_queue_capacity 256",
-        "gabion_gossip_limit_queue_capacity 256",
         "gabion_discovery_namespace_allow a b",
         "gabion_discovery_service_allow edge",
         "gabion_discovery_self_addr 127.0.0.1:7946",
         "gabion_storage_max_cells 1m",
-        "gabion_storage_rule_dictionary_capacity 64",
-        "gabion_storage_node_dictionary_capacity 64",
-        "gabion_storage_local_dirty_capacity 64",
-        "gabion_storage_forwarded_dirty_capacity 64",
         "gabion_storage_peer_capacity 64",
-        "gabion_storage_max_descriptor_count 4",
         "gabion_storage_max_descriptor_bytes 4k",
         "gabion_storage_max_key_bytes 256",
         "gabion_runtime_rng_seed 7",
@@ -56,7 +45,7 @@ fn a_configuration_as_deployed_loads_and_unneeded_knobs_are_noted() {
         (settings.key_bytes_max, settings.descriptor_bytes_max),
         (256, 4096)
     );
-    assert_eq!(settings.notices.len(), 12, "{:#?}", settings.notices);
+    assert_eq!(settings.notices.len(), 1, "{:#?}", settings.notices);
 }
 
 #[test]
@@ -79,11 +68,7 @@ fn numbers_beyond_their_range_are_refused_not_truncated() {
         ("gabion_gossip_target_err_bps 10001", "from 1 to 10000"),
         ("gabion_gossip_min_emit_interval 1x", "duration"),
         ("gabion_gossip_heartbeat_interval 1ms", "not between"),
-        (
-            "gabion_gossip_send_queue_capacity 4294967296",
-            "from 0 to 4294967295",
-        ),
-        ("gabion_gossip_tick_interval fast", "duration"),
+        ("gabion_gossip_fanout 4294967296", "from 0 to 4294967295"),
         ("gabion_storage_max_cells 1", "from 1024 to"),
         ("gabion_storage_max_key_bytes -1", "from 1 to"),
         ("gabion_runtime_rng_seed +5", "a whole number"),
@@ -167,7 +152,7 @@ fn conflicting_or_incomplete_directives_are_rejected() {
 
 #[test]
 fn every_directive_of_the_table_is_known() {
-    for name in DIRECTIVES.iter().chain(LATER_DIRECTIVES) {
+    for name in DIRECTIVES {
         let error = Settings::default().apply(name, &["\u{1}"], Place::new("f", 1, 0));
         let text = error.err().map(|e| e.to_string()).unwrap_or_default();
         assert!(!text.contains("no such directive"), "{name}: {text}");
@@ -196,8 +181,7 @@ fn list_directives_add_up() {
         texts(&settings.listed_peers()),
         ["127.0.0.1:2", "a.test:1", "b.test:3"]
     );
-    assert_eq!(settings.dns, Some(("c.test".into(), 4)));
-    assert_eq!(texts(&settings.more_dns), ["d.test:5", "e.test:6"]);
+    assert_eq!(texts(&settings.dns), ["c.test:4", "d.test:5", "e.test:6"]);
     let (watched, ..) = settings.kubernetes.wanted().unwrap();
     assert_eq!((watched.namespaces.len(), watched.services.len()), (2, 2));
 }

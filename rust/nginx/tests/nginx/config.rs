@@ -13,6 +13,13 @@ fn server(inside: &str) -> String {
 }
 
 #[test]
+fn a_directive_that_was_ignored_is_unknown() {
+    let (accepted, printed) = check("gabion_gossip_tick_interval 10ms;");
+    let error = "unknown directive \"gabion_gossip_tick_interval\"";
+    assert!(!accepted && printed.contains(error), "{printed}");
+}
+
+#[test]
 fn a_configuration_as_deployed_loads() {
     let http = "
         gabion_limit_zone zone=api:4m;
@@ -23,16 +30,13 @@ fn a_configuration_as_deployed_loads() {
         gabion_limit_rule edge $binary_remote_addr rate=3r/w mode=enforce domain=edge;
         gabion_limit_rule idle $binary_remote_addr rate=1r/w mode=disabled;
         gabion_gossip_bind 127.0.0.1:0; gabion_gossip_cluster 31;
-        gabion_gossip_tick_interval 10ms; gabion_gossip_fanout 3;
+        gabion_gossip_fanout 3;
         gabion_gossip_target_err_bps 100; gabion_gossip_min_emit_interval 1ms;
-        gabion_gossip_max_payload_bytes 1200; gabion_gossip_max_cells_per_frame 64;
-        gabion_gossip_max_cells_per_tick 64; gabion_gossip_send_queue_capacity 64;
-        gabion_gossip_limit_queue_capacity 64; gabion_discovery_namespace_allow default;
+        gabion_discovery_namespace_allow default;
         gabion_discovery_service_allow edge; gabion_discovery_self_addr 127.0.0.1:7946;
-        gabion_storage_max_cells 65536; gabion_storage_rule_dictionary_capacity 64;
-        gabion_storage_node_dictionary_capacity 64; gabion_storage_local_dirty_capacity 64;
-        gabion_storage_forwarded_dirty_capacity 64; gabion_storage_peer_capacity 64;
-        gabion_storage_max_descriptor_count 16; gabion_storage_max_descriptor_bytes 4096;
+        gabion_storage_max_cells 65536;
+        gabion_storage_peer_capacity 64;
+        gabion_storage_max_descriptor_bytes 4096;
         gabion_storage_max_key_bytes 256; gabion_runtime_rng_seed 1; gabion_node_id_seed n1;
         gabion on;
         server { listen 127.0.0.1:PORT; gabion_limit per_ip tenant;
@@ -43,13 +47,6 @@ fn a_configuration_as_deployed_loads() {
             location = /x.txt { root DIR/html; gabion_limit edge idle; } }";
     let (accepted, printed) = check(http);
     assert!(accepted, "{printed}");
-    // Each ignored directive gets a notice with its name, and nothing else is reported.
-    let notes: std::collections::BTreeSet<&str> = printed
-        .lines()
-        .filter(|line| line.contains("is accepted and not needed"))
-        .filter_map(|line| line.split('"').nth(1))
-        .collect();
-    assert_eq!(notes.len(), 11, "{notes:?}");
     let mut lines = printed.lines();
     let complaint = lines.find(|line| line.contains("[warn]") || line.contains("[error]"));
     assert_eq!(complaint, None);

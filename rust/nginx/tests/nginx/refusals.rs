@@ -89,18 +89,12 @@ gabion_peers_file a b => exactly one value
 gabion_gossip_bind nowhere => not an address with a port
     127.0.0.1:65536 => from 0 to 65535
 gabion_gossip_cluster 18446744073709551616 => is not a number
-gabion_gossip_tick_interval fast => duration
 gabion_gossip_fanout many => is expected
 gabion_gossip_target_err_bps 0 => from 1 to 10000
     10001 => from 1 to 10000
 gabion_gossip_min_emit_interval 1x => duration
 gabion_gossip_heartbeat_interval 1ms => not between
 gabion_gossip_packets_per_second 1 => from 10 to
-gabion_gossip_max_payload_bytes big => is expected
-gabion_gossip_max_cells_per_frame -1 => from 0 to
-gabion_gossip_max_cells_per_tick 1.5 => from 0 to
-gabion_gossip_send_queue_capacity 4294967296 => from 0 to 4294967295
-gabion_gossip_limit_queue_capacity 0x10 => from 0 to 4294967295
 gabion_auth_key_file /no/such => No such file
     DIR/misspelt.yaml => "gabion_auth_key_file"
 gabion_key_secret_file DIR/misspelt.yaml => 32 hexadecimal digits
@@ -111,12 +105,7 @@ gabion_discovery_namespace_allow Edge => lower-case
 gabion_discovery_service_allow edge_ => lower-case
 gabion_discovery_gossip_port 65536 => 1 to 65535
 gabion_storage_max_cells 1 => from 1024 to
-gabion_storage_rule_dictionary_capacity x => from 0 to
-gabion_storage_node_dictionary_capacity x => from 0 to
-gabion_storage_local_dirty_capacity x => from 0 to
-gabion_storage_forwarded_dirty_capacity x => from 0 to
 gabion_storage_peer_capacity x => from 0 to
-gabion_storage_max_descriptor_count x => from 0 to
 gabion_storage_max_descriptor_bytes 0 => from 1 to
 gabion_storage_max_key_bytes 5m => from 1 to
 gabion_runtime_rng_seed +5 => a whole number
@@ -292,7 +281,6 @@ fn every_directive_has_a_wrong_value_above() {
         .map(|(directive, ..)| directive)
         .collect();
     let known = settings::DIRECTIVES.iter().chain(&level::DIRECTIVES);
-    let known = known.chain(settings::LATER_DIRECTIVES);
     let untried: Vec<&&str> = known.filter(|name| !tried.contains(*name)).collect();
     assert!(untried.is_empty(), "{untried:?}");
 }
