@@ -4,19 +4,12 @@
 //! (*findings*). The evaluator calls `Answer::new` to reduce that summary to one `Status` and one
 //! rule whose figures are shown. A dry-run rule can appear in the `$gabion_*` variables, but never
 //! in response headers, which describe only limits that are enforced.
-//!
-//! [`decide`] and [`charge_late`] are the API of release 0.1, on top of [`gabion_pipeline`]. The
-//! module itself no longer calls them. They take a list of charges whose keys the caller has
-//! already computed.
 
-use arrayvec::ArrayVec;
 use gabion_admit::headers::Shown;
-use gabion_pipeline::{Batch, Check, Cost, Finding, Store, Summary};
-use gabion_rule::{Applies, Counted, Dropped, Key, Mode};
-use gabion_table::{Mem, Table};
+use gabion_pipeline::{Finding, Summary};
+use gabion_rule::Dropped;
 
-use crate::limits::RULES_PER_REQUEST_MAX;
-use crate::zone::{STATS, Stat};
+use crate::zone::Stat;
 
 /// The outcome of a request, as shown by `$gabion_status`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,45 +49,6 @@ impl Status {
     }
 }
 
-/// A request to charge one rule.
-#[derive(Clone, Copy, Debug)]
-pub struct Ask {
-    /// The caller's index of the rule.
-    pub rule: u16,
-    /// Index of its zone, which is a piece of shared memory with one table of counters.
-    pub zone: u16,
-    /// Index in the zone's table.
-    pub index: u16,
-    /// The counter.
-    pub key: Key,
-    /// The rule's mode.
-    pub mode: Mode,
-    /// The limit of the request's tier (its class of client, such as a paid plan), or `None` for
-    /// the rule's own limit.
-    pub limit: Option<u32>,
-    /// Whether to charge now, only read, or charge after the response.
-    pub counted: Counted,
-}
-
-impl Ask {
-    fn check(&self) -> Check {
-        let Ask {
-            rule,
-            key,
-            limit,
-            counted,
-            ..
-        } = *self;
-        let applies = Applies {
-            rule,
-            key,
-            limit,
-            counted,
-        };
-        Check::new(applies, (self.zone, self.index), self.mode, Cost::ONE)
-    }
-}
-
 /// The statistic that counts a skipped rule; `None` if this reason is not counted.
 pub fn stat_of(why: Dropped) -> Option<Stat> {
     match why {
@@ -108,9 +62,6 @@ pub fn stat_of(why: Dropped) -> Option<Stat> {
         _ => None,
     }
 }
-
-/// The charges of one request.
-pub type Asks = ArrayVec<Ask, RULES_PER_REQUEST_MAX>;
 
 /// The decision on a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -172,58 +123,6 @@ impl Answer {
 #[inline(always)]
 fn show(finding: Finding<'_>) -> (u16, Shown) {
     (finding.check.rule, finding.shown())
-}
-
-/// Gives the pipeline the tables that a caller of `decide` looks up by zone index.
-struct Tables<'z, 't, M: Mem>(&'z dyn Fn(u16) -> Option<&'t Table<M>>);
-
-impl<M: Mem> Store for Tables<'_, '_, M> {
-    type Mem = M;
-
-    fn counters(&self, zone: u16) -> Option<&Table<M>> {
-        self.0(zone)
-    }
-}
-
-/// Decides a request. `table` looks up a zone's table. `note` receives each rule's outcome, or only
-/// that of the rejecting rule if there is one.
-pub fn decide<'t, M: Mem + 't>(
-    asks: &Asks,
-    now_ns: u64,
-    table: &dyn Fn(u16) -> Option<&'t Table<M>>,
-    note: &mut dyn FnMut(&Ask, Stat),
-) -> Answer {
-    let mut batch = Batch::default();
-    let mut status = Status::Exempted;
-    batch.checks.extend(asks.iter().map(Ask::check));
-    let summary = batch.decide(&Tables(table), now_ns, |finding, _| {
-        status = status.after(finding)
-    });
-    let (answer, enforced) = Answer::new(status, &summary);
-    for (ask, finding) in asks.iter().zip(batch.findings()) {
-        if answer.status != Status::Rejected || enforced.is_some_and(|(rule, _)| rule == ask.rule) {
-            // `STATS` is in the order of the pipeline's counters, so one indexes the other.
-            let (stat, _) = STATS[finding.counter() as usize];
-            note(ask, stat);
-        }
-    }
-    answer
-}
-
-/// Charges deferred rules once the response is known. Never denies, and counts past the limit.
-pub fn charge_late<'t, M: Mem + 't>(
-    asks: &[Ask],
-    now_ns: u64,
-    table: &dyn Fn(u16) -> Option<&'t Table<M>>,
-    note: &mut dyn FnMut(&Ask, Stat),
-) {
-    for ask in asks.iter().filter(|ask| ask.mode.counts()) {
-        let late = Asks::from_iter([Ask {
-            counted: Counted::Late,
-            ..*ask
-        }]);
-        decide(&late, now_ns, table, &mut |_, stat| note(ask, stat));
-    }
 }
 
 #[cfg(test)]
