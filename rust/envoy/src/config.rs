@@ -17,13 +17,15 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::Path;
 use std::sync::Arc;
 
-use gabion::config::{RuleFiles, When, address, file_of, response_headers, unknown};
+use gabion::config::values::{ADDRESS_ADVICE, SecretFile, parse_address};
+use gabion::config::{ResponseHeaders, RuleFiles, not_one_of};
 use gabion::http_request::Field;
-use gabion::{Families, proxy};
+use gabion::proxy;
 use gabion_driver::StateFile;
 use gabion_rule::on_off::is_off;
 use gabion_rule::policy::yaml::{self, Node, Value};
 use gabion_rule::policy::{MapReader, PolicyError, Problems};
+use gabion_support::files::AdminToken;
 
 use crate::admin::Admin;
 use crate::costs::{self, Costs, Prices};
@@ -89,7 +91,7 @@ pub(crate) struct Route {
     /// The HTTP status of a denial.
     pub(crate) reject_status: Option<u16>,
     /// Which responses get rate-limit headers, and which families of headers they get.
-    pub(crate) headers: Option<(When, Families)>,
+    pub(crate) headers: Option<ResponseHeaders>,
 }
 
 /// A filter's configuration.
@@ -177,7 +179,9 @@ impl Route {
             reject_status: map
                 .u64_in("reject_status", 400..=599)
                 .and_then(|n| n.try_into().ok()),
-            headers: map.has("response_headers").then(|| response_headers(map)),
+            headers: map
+                .has("response_headers")
+                .then(|| map.value("response_headers").unwrap_or_default()),
         }
     }
 }
@@ -192,11 +196,7 @@ impl Config {
         }
         parse(&origin(name), text, |root, mut map, problems| {
             // The token is read only to reject a file that is unusable.
-            file_of(
-                &mut map,
-                "admin_token_file",
-                gabion_support::files::admin_token,
-            );
+            map.value::<SecretFile<AdminToken>>("admin_token_file");
             Self::read(name, root, map, problems, RuleFiles::new())
         })
     }
@@ -316,7 +316,7 @@ impl Config {
             ),
             // Without rules any name is accepted, since a rule file may bring its domain later.
             (Some(Some(name)), [_, ..]) if !names.contains(&&**name) => {
-                unknown(map, "domain", name, &[&names])
+                map.problem("domain", not_one_of(name, &names))
             }
             _ => {}
         }
@@ -377,10 +377,14 @@ fn owners(map: &mut MapReader<'_, '_>) -> BTreeSet<String> {
 
 fn admin(map: &mut MapReader<'_, '_>) -> Option<Admin> {
     let token_file = map.text("admin_token_file").map(str::to_owned);
-    if is_off(map.text("admin_bind")?) {
+    let text = map.text("admin_bind")?;
+    if is_off(text) {
         return None;
     }
-    let bind = address(map, "admin_bind")?;
+    let Some(bind) = parse_address(text) else {
+        map.problem("admin_bind", format!("`{text}` is {ADDRESS_ADVICE}"));
+        return None;
+    };
     Some(Admin { bind, token_file })
 }
 

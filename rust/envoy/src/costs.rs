@@ -108,7 +108,7 @@ impl Costs {
                 .collect();
             let needs_reserve = prices.estimate.is_some() || prices.cost.is_some();
             if named.is_empty() {
-                gabion::config::unknown(map, "costs", name, &[&names]);
+                map.problem("costs", gabion::config::not_one_of(name, &names));
             } else if named.iter().all(|(rule, _)| rule.is_concurrency()) {
                 let why = "a request takes one of its slots, whatever it costs; remove it here";
                 map.problem("costs", format!("rule {name} has concurrency: {why}"));

@@ -103,7 +103,7 @@ impl Source {
                 let may_be_usage = token_usage::KEYS.contains(&key);
                 // The keys of this namespace are known, so a misspelt one can be reported.
                 if space == token_usage::NAMESPACE && !may_be_usage {
-                    gabion::config::unknown(&map, "key", key, &[&token_usage::KEYS]);
+                    map.problem("key", gabion::config::not_one_of(key, &token_usage::KEYS));
                 }
                 found.push(Self::Metadata {
                     may_be_usage,

@@ -24,7 +24,6 @@ use std::future::Future;
 use std::hint::cold_path;
 use std::sync::Arc;
 
-use gabion::config::{FAMILIES, When};
 use gabion::http_request::{CLIENT_CLOSED, UNSERVED_STATUS_MIN, outcome, outcome_in_trailers};
 use gabion::proxy::{Attempt, Member, Parked, Request};
 use gabion::runtime::Throttle;
@@ -117,10 +116,8 @@ impl<'s> Settings<'s> {
     /// denials get them.
     #[inline(always)]
     fn families(&self, is_denied: bool) -> Option<Families> {
-        let (when, families) = self
-            .get(|route| route.headers)
-            .unwrap_or((When::Denied, FAMILIES));
-        when.holds(is_denied).then_some(families)
+        let headers = self.get(|route| route.headers).unwrap_or_default();
+        headers.when.holds(is_denied).then_some(headers.families)
     }
 
     /// The bindings to keep for the end of a request, if a rule reads attributes then.

@@ -43,9 +43,9 @@
 // 1. `layer`: the tower middleware and the admin service.
 // 2. `limiter`: `Limiter`, its request path, and `proxy`, on which the Envoy module runs.
 // 3. `runtime`: starts, reloads and stops a member, also for gabiond. Beside it, `config` reads the
-//    YAML settings that gabiond and the Envoy module share.
+//    settings that all adapters share.
 // 4. `cluster` starts gossip, and `in_flight` keeps what a running request holds.
-// 5. `exact`, `specs`, `settings`, `deferrable` and `http_request`, which use no other module.
+// 5. `exact`, `specs`, `deferrable` and `http_request`, which use no other module.
 //
 // The rest is in other crates, which the adapters import directly:
 //
@@ -96,8 +96,6 @@ pub mod http_request;
 pub mod in_flight;
 #[doc(hidden)]
 pub mod runtime;
-#[doc(hidden)]
-pub mod settings;
 #[doc(hidden)]
 pub mod specs;
 

@@ -116,13 +116,6 @@ pub const OVERRIDE_TABLE_PART: u64 = 8;
 /// Unused. Kept for compatibility.
 pub const OVERRIDE_BYTES: u64 = 96;
 
-/// Default `storage.table_bytes`.
-pub const TABLE_BYTES_DEFAULT: u64 = gabion::config::TABLE_BYTES_DEFAULT;
-/// Minimum `storage.table_bytes`.
-pub const TABLE_BYTES_MIN: u64 = *gabion::config::TABLE_BYTES.start();
-/// Maximum `storage.table_bytes`.
-pub const TABLE_BYTES_MAX: u64 = *gabion::config::TABLE_BYTES.end();
-
 /// The memory estimate's allowance for the program, its threads and its connections.
 pub const PROCESS_BYTES: u64 = 32 << 20;
 /// The memory estimate's allowance for one rule, including parsing.

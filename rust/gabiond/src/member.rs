@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use gabion::cluster::{self, Cluster};
-use gabion::config::member::StartupSettings;
+use gabion::config::StartupSettings;
 use gabion::runtime::{Applied, Options, Ruleset, Runtime, Setup};
 use gabion::specs::TableSpecs;
 use gabion_admin::api::commands::{CommandError, Reset};
@@ -409,8 +409,8 @@ fn translate(
 /// driver that keeps its current ones.
 fn cluster_of(gossip: Gossip, runtime: &config::Runtime, with_peers: bool) -> Cluster {
     Cluster {
-        node_id_seed: runtime.node_id_seed.clone(),
-        rng_seed: runtime.rng_seed,
+        node_id_seed: runtime.seeds.node_id_seed.clone(),
+        rng_seed: runtime.seeds.rng_seed,
         ..gossip.into_cluster(with_peers)
     }
 }

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use arc_swap::ArcSwap;
+use serde::Deserialize;
 use thiserror::Error;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
@@ -37,7 +38,7 @@ const BOTH: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
 const ONLY_13: &[&SupportedProtocolVersion] = &[&TLS13];
 
 /// The TLS settings of a port.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Tls {
     /// The certificate chain, in PEM.
     pub cert_file: PathBuf,
@@ -45,8 +46,21 @@ pub struct Tls {
     pub key_file: PathBuf,
     /// The CAs of client certificates, in PEM; `None` disables client authentication.
     pub client_ca_file: Option<PathBuf>,
-    /// Whether TLS 1.3 is required.
-    pub only_tls13: bool,
+    /// The oldest protocol that clients may use.
+    #[serde(default)]
+    pub min_version: TlsVersion,
+}
+
+/// A value of `min_version`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+pub enum TlsVersion {
+    /// TLS 1.2.
+    #[default]
+    #[serde(rename = "1.2")]
+    V1_2,
+    /// TLS 1.3.
+    #[serde(rename = "1.3")]
+    V1_3,
 }
 
 /// The file that an error refers to.
@@ -58,6 +72,17 @@ pub enum TlsFile {
     Key,
     /// `client_ca_file`.
     ClientAuthority,
+}
+
+impl TlsFile {
+    /// The key that names this file in a TLS section.
+    pub(crate) fn key(self) -> &'static str {
+        match self {
+            TlsFile::Certificate => "cert_file",
+            TlsFile::Key => "key_file",
+            TlsFile::ClientAuthority => "client_ca_file",
+        }
+    }
 }
 
 /// Why certificates could not be loaded. The message never quotes a file's content.
@@ -142,7 +167,11 @@ fn build(tls: &Tls, content: &Content, protocols: &[&[u8]]) -> Result<Loaded, Tl
     })?;
     let mut expires = chain.iter().filter_map(not_after_unix_s).min();
     let provider = provider();
-    let versions = if tls.only_tls13 { ONLY_13 } else { BOTH };
+    let versions = if tls.min_version == TlsVersion::V1_3 {
+        ONLY_13
+    } else {
+        BOTH
+    };
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(versions)
         .map_err(|error| file_error(TlsFile::Certificate, tls, error))?;

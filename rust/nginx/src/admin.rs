@@ -118,7 +118,7 @@ impl Site {
     fn execute(&self, request: Request, driver: Option<Arc<DriverHandle>>) -> Work<'_, Response> {
         Box::pin(async move {
             let view = self.view();
-            let gossips = self.settings.bind.is_some();
+            let gossips = self.settings.gossip_bind().is_some();
             let controller = Controller::new(self, driver.as_deref(), gossips);
             let member = self.member(&view);
             admin::write(&member, controller, &request).await

@@ -335,9 +335,10 @@ impl Settings {
     /// keep from the sizes of the zones, unless it is set explicitly.
     pub fn size_tunables(&mut self, catalog: &Catalog) {
         let (zone_bytes, rules) = catalog.capacity_specs();
-        let cells = self.explicit_max_cells();
+        let cells = self.member.storage.max_cells;
+        self.tunables = self.member.gossip.tunables();
         gabion_driver::size_tunables(&mut self.tunables, zone_bytes, &rules, cells);
-        if self.bind.is_none() {
+        if self.gossip_bind().is_none() {
             self.tunables.size_for_lone_member();
         }
     }
@@ -351,7 +352,7 @@ impl Settings {
 /// can only be `fast`.
 fn apply_instance_settings(bound: &mut Bound, settings: &Settings) -> Result<(), ConfError> {
     let rule = &mut bound.rule;
-    if let Some(ppm) = settings.error_budget_ppm {
+    if let Some(ppm) = settings.member.gossip.error_budget_ppm() {
         rule.inherit_error_budget(ppm);
     }
     if settings.is_local(&rule.name, bound.zone) && rule.pace != Pace::Fast {
@@ -362,12 +363,12 @@ fn apply_instance_settings(bound: &mut Bound, settings: &Settings) -> Result<(),
         let why = "a rate with a queue is exact, and so cannot be local; remove one of the two";
         return Err(ConfError::new(DIRECTIVE, &rule.name, why));
     }
-    if rule.pace.members().is_some() && settings.member_place.is_none() {
+    if rule.pace.members().is_some() && settings.member.runtime.member_place.is_none() {
         let why = "a rule is pace=strict, so each member needs a unique ordinal; write \
                    gabion_runtime_member_place 0 on the first, 1 on the next, and so on";
         return Err(ConfError::new(DIRECTIVE, &rule.name, why));
     }
-    rule.pace = rule.pace.at(settings.member_place);
+    rule.pace = rule.pace.at(settings.member.runtime.member_place);
     Ok(())
 }
 

@@ -246,7 +246,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         }
         let now = tick_of(monotonic_ns());
         let (is_holder, acquired) = lead.look_at_lease(self.me, self.pid, now);
-        if acquired && settings.bind.is_some() {
+        if acquired && settings.gossip_bind().is_some() {
             say(
                 &Say::Notice("this worker runs gossip from now on"),
                 "lease_acquired",
@@ -294,7 +294,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
     /// `is_superseded` holds, so that they wait for the next leader.
     fn start(&self, settings: &Settings, duty: Duty) -> Result<Running<M>, String> {
         // Without an address the driver binds no socket.
-        let bind = settings.bind.unwrap_or(cluster::STANDALONE);
+        let bind = settings.gossip_bind().unwrap_or(cluster::STANDALONE);
         let lead = &self.parts.first().ok_or("no zone")?.zone;
         let fence = Fence::new(lead);
         let kept = lead.kept();
@@ -311,14 +311,14 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         let named = parts.map(|part| (Arc::clone(&part.zone), part.order_names.clone()));
         let mut cluster = Cluster {
             bind,
-            self_addr: settings.self_addr,
-            id: settings.cluster(),
-            keys: settings.keys.clone(),
-            key_secret: settings.key_secret,
+            self_addr: settings.member.discovery.self_addr,
+            id: settings.member.gossip.cluster(),
+            keys: settings.member.gossip.keys(),
+            key_secret: settings.member.gossip.key_secret(),
             tunables: settings.tunables.clone(),
             peers: peers(settings, bind, remembered),
-            node_id_seed: settings.node_id_seed.clone(),
-            rng_seed: settings.rng_seed,
+            node_id_seed: settings.seeds.node_id_seed.clone(),
+            rng_seed: settings.seeds.rng_seed,
         };
         cluster.peers.former = former_peers(lead);
         if duty == Duty::Drain {

@@ -91,7 +91,9 @@ impl<M: Mem> View<'_, M> {
     /// counts to wait for.
     pub fn is_ready(&self) -> bool {
         let idle = self.catalog.zones.iter().all(|zone| zone.rules.is_empty());
-        (self.settings.bind.is_none() || idle || self.lead().is_some_and(Zone::is_caught_up))
+        (self.settings.gossip_bind().is_none()
+            || idle
+            || self.lead().is_some_and(Zone::is_caught_up))
             && !lookups::is_awaited(&self.catalog.table)
     }
 
@@ -193,7 +195,7 @@ impl<M: Mem> View<'_, M> {
     /// The status that the gossip worker published last, and which worker that is. Null when gossip
     /// is not configured.
     pub(crate) fn gossip(&self) -> Value {
-        let Some(bind) = self.settings.bind else {
+        let Some(bind) = self.settings.gossip_bind() else {
             return Value::Null;
         };
         let lead = self.lead();
@@ -208,8 +210,8 @@ impl<M: Mem> View<'_, M> {
             state.remove("taken_mono_ns");
         }
         state["bind"] = bind.to_string().into();
-        state["cluster"] = self.settings.cluster().text().into();
-        state["authenticated"] = self.settings.keys.is_some().into();
+        state["cluster"] = self.settings.member.gossip.cluster().text().into();
+        state["authenticated"] = self.settings.member.gossip.auth_key_file.is_some().into();
         state["leader_pid"] = pid.into();
         state["takeovers"] = takeovers.into();
         state

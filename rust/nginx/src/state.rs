@@ -64,7 +64,7 @@ pub(crate) fn persistence<M: Mem + Send + Sync + 'static>(
     let generated = KeySecret::Generated(lead.kept().secret);
     let secret = shared_hasher(settings).map_or(generated, KeySecret::Shared);
     // A standalone driver opens no socket.
-    let standalone = settings.bind.is_none();
+    let standalone = settings.gossip_bind().is_none();
     let mut persistence = match (settings.state_file(), IN_MEMORY.get()) {
         (Some(file), in_memory) => {
             let mut on_disk = Persistence::new(file, secret.clone(), status(lead), standalone);

@@ -118,7 +118,7 @@ mod asking {
         pub(crate) fn read_surveyed(&self, request: &Request, reader: Reader) -> Response {
             let question = admin::question(&self.member(&self.view()), request);
             let survey = match (self.mailbox(), question) {
-                (Some(mailbox), Some(question)) if self.settings.bind.is_some() => {
+                (Some(mailbox), Some(question)) if self.settings.gossip_bind().is_some() => {
                     ask(mailbox, question)
                 }
                 // There is nobody to ask, or the page needs nothing from peers.

@@ -185,7 +185,7 @@ fn defaults() -> BTreeMap<&'static str, String> {
     let (tunables, exact) = (&settings.tunables, gabion::exact::Timeout::default());
     let timeout = format!("min={} max={}", ms(exact.min_ns), ms(exact.max_ns));
     let reject_status = limits::REJECT_STATUS_DEFAULT.to_string();
-    let cluster = settings.cluster().text().to_owned();
+    let cluster = settings.member.gossip.cluster().text().to_owned();
     let on = |on: bool| if on { "on" } else { "off" }.to_owned();
     let bps = gabion_rule::limits::DEFAULT_ERROR_BUDGET_PPM / 100;
     BTreeMap::from([
@@ -218,7 +218,7 @@ fn defaults() -> BTreeMap<&'static str, String> {
         ),
         (
             "gabion_discovery_kubernetes",
-            on(settings.kubernetes.is_on()),
+            on(settings.member.discovery.uses_kubernetes()),
         ),
         (
             "gabion_discovery_gossip_port",

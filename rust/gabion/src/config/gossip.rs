@@ -1,42 +1,149 @@
-//! Reads the YAML section `gossip`, which makes gabiond or the Envoy module a member of a cluster
-//! that shares its counts over UDP.
-//!
-//! The section has the address, the cluster id, the key files and the numeric [`SETTINGS`], which
-//! nginx also has. The result is a `Gossip`, which later becomes the `Cluster` that starts the
-//! gossip thread.
-//!
-//! Errors are recorded in the `MapReader` and reading continues, so that all of them are reported
-//! at once. Settings that are valid but unwise produce *notices*, which the caller logs as
-//! warnings.
+//! The section `gossip`, which makes a member share its counts with a cluster over UDP.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
 use gabion_driver::ClusterId;
-use gabion_rule::policy::MapReader;
-use gabion_support::files;
+use gabion_node::{Fanout, Tunables};
+use gabion_rule::parse_size_bytes;
+use gabion_rule::policy::values::parsed;
 use gabion_wire::KeyRing;
+use serde::{Deserialize, Deserializer};
 
-use super::discovery::peers;
-use super::{Discovery, address, file_of};
-use crate::cluster::{Cluster, Peers, STANDALONE};
-use crate::settings::{Missing, SETTINGS, Syntax, Tuning};
+use super::Discovery;
+use super::values::{HOUR, MILLISECOND, SecretFile, address, number, time};
+use crate::cluster::{Cluster, Peers, default_id};
 
-/// Gossip settings.
+/// The section `gossip`, as it is written. A setting that is absent has the default of
+/// [`Tunables`].
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct GossipConfig {
+    /// Where the one UDP socket is bound. Without it, the member counts alone.
+    #[serde(deserialize_with = "address")]
+    pub bind: Option<SocketAddr>,
+    /// The cluster, by name or number. Members share counts only within one cluster.
+    #[serde(deserialize_with = "cluster_id")]
+    pub cluster_id: Option<ClusterId>,
+    /// The cluster, by number only.
+    #[serde(deserialize_with = "cluster_number")]
+    pub cluster_id_hash: Option<ClusterId>,
+    /// The keys that authenticate gossip.
+    pub auth_key_file: Option<SecretFile<KeyRing>>,
+    /// The secret under which counter keys are hashed.
+    pub key_secret_file: Option<SecretFile<[u8; 16]>>,
+    #[serde(deserialize_with = "time::<{ MILLISECOND / 10 }, HOUR, _, _>")]
+    min_emit_interval: Option<u64>,
+    #[serde(deserialize_with = "time::<{ 10 * MILLISECOND }, { 60_000 * MILLISECOND }, _, _>")]
+    heartbeat_interval: Option<u64>,
+    #[serde(deserialize_with = "number::<10, 1_000_000, _, _>")]
+    packets_per_second: Option<u64>,
+    #[serde(deserialize_with = "fanout")]
+    fanout: Fanout,
+    #[serde(deserialize_with = "number::<1, 10_000, _, _>")]
+    target_err_bps: Option<u32>,
+}
+
+impl GossipConfig {
+    /// Whether the cluster is named, by either setting.
+    pub fn has_cluster(&self) -> bool {
+        self.cluster_id.is_some() || self.cluster_id_hash.is_some()
+    }
+
+    /// The cluster that is named, or the default.
+    pub fn cluster(&self) -> ClusterId {
+        let named = self.cluster_id.as_ref().or(self.cluster_id_hash.as_ref());
+        named.cloned().unwrap_or_else(default_id)
+    }
+
+    /// The content of `auth_key_file`.
+    pub fn keys(&self) -> Option<KeyRing> {
+        self.auth_key_file.as_ref().map(|file| file.content.clone())
+    }
+
+    /// The content of `key_secret_file`.
+    pub fn key_secret(&self) -> Option<[u8; 16]> {
+        self.key_secret_file.as_ref().map(|file| file.content)
+    }
+
+    /// The protocol's parameters, before they are sized for a table.
+    pub fn tunables(&self) -> Tunables {
+        let default = Tunables::default();
+        Tunables {
+            min_emit_interval_ns: self
+                .min_emit_interval
+                .unwrap_or(default.min_emit_interval_ns),
+            heartbeat_ns: self.heartbeat_interval.unwrap_or(default.heartbeat_ns),
+            packets_per_second: self
+                .packets_per_second
+                .unwrap_or(default.packets_per_second),
+            fanout: self.fanout,
+            ..default
+        }
+    }
+
+    /// The default error budget of rules, in parts per million. A smaller budget makes gossip send
+    /// a changed count sooner, so that the cluster exceeds a limit by less.
+    pub fn error_budget_ppm(&self) -> Option<u32> {
+        // One basis point is 100 parts per million.
+        self.target_err_bps.map(|bps| bps * 100)
+    }
+
+    /// A notice for each key file that everybody can read.
+    pub fn permission_notices(&self) -> impl Iterator<Item = String> {
+        let keys = self.auth_key_file.iter().map(|file| &*file.path);
+        let secret = self.key_secret_file.iter().map(|file| &*file.path);
+        keys.chain(secret)
+            .filter_map(gabion_support::files::permission_notice)
+    }
+}
+
+fn cluster_id<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<ClusterId>, D::Error> {
+    parsed(deserializer, ClusterId::parse).map(Some)
+}
+
+fn cluster_number<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<ClusterId>, D::Error> {
+    parsed(deserializer, |text| {
+        if !text.starts_with(|c: char| c.is_ascii_digit()) {
+            return Err(format!(
+                "`{text}` is not a number; write cluster_id: {text} for a name"
+            ));
+        }
+        let id = ClusterId::parse(text).map_err(|error| error.to_string())?;
+        Ok(Some(id))
+    })
+}
+
+/// The peers that each round of gossip goes to, which forward it. 0 and `mesh` send directly to all
+/// members, and `auto` leaves the choice to Gabion.
+fn fanout<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Fanout, D::Error> {
+    parsed(deserializer, |text| match (text, parse_size_bytes(text)) {
+        ("auto", _) => Ok(Fanout::Auto),
+        ("mesh", _) => Ok(Fanout::Mesh),
+        (_, Some(peers)) if peers <= u32::MAX.into() => Ok(Fanout::of_number(peers)),
+        _ => Err(format!(
+            "auto, mesh or a number from 0 to {} is expected",
+            u32::MAX
+        )),
+    })
+}
+
+/// What starts a member's gossip: its checked settings, with their defaults filled in. Unlike a
+/// [`Cluster`], it can be copied and compared at a reload.
 #[derive(Clone, Debug)]
 pub struct Gossip {
     /// Where the one UDP socket is bound.
     pub bind: SocketAddr,
-    /// The cluster's id. Members share counts only if they have the same id.
+    /// The cluster's id.
     pub cluster: ClusterId,
     /// The keys that authenticate gossip packets; `None` disables authentication.
     pub keys: Option<KeyRing>,
     /// The secret for hashing counter keys; `None` derives it from the cluster id.
     pub key_secret: Option<[u8; 16]>,
     /// Protocol parameters.
-    pub tunables: gabion_node::Tunables,
-    /// The default error budget of rules, in parts per million. A smaller budget makes gossip send
-    /// a changed count sooner, so that the cluster exceeds a limit by less.
+    pub tunables: Tunables,
+    /// See [`GossipConfig::error_budget_ppm`].
     pub error_budget_ppm: Option<u32>,
     /// How peers are found.
     pub discovery: Discovery,
@@ -53,138 +160,11 @@ impl Gossip {
             key_secret: self.key_secret,
             tunables: self.tunables,
             peers: if with_peers {
-                peers(self.discovery, self.bind)
+                self.discovery.into_peers(self.bind)
             } else {
                 Peers::default()
             },
             ..Cluster::new(self.bind)
         }
     }
-}
-
-/// Reads the section `gossip`, and adds the files that should be watched to `watched`. Returns
-/// `None` if the section is absent.
-pub fn gossip(
-    map: &mut MapReader<'_, '_>,
-    discovery: Option<Discovery>,
-    notices: &mut Vec<String>,
-    watched: &mut Vec<PathBuf>,
-) -> Option<Gossip> {
-    let Some(mut map) = map.map("gossip") else {
-        // Sources of peers are useless without gossip. Kubernetes is left out of this test, so its
-        // settings alone are no error.
-        let has_sources = discovery.is_some_and(|found| {
-            Discovery {
-                kubernetes: None,
-                ..found
-            } != Discovery::default()
-        });
-        if has_sources {
-            map.problem(
-                "discovery",
-                "it requires a gossip section; add gossip: {bind: ...} or remove it",
-            );
-        }
-        return None;
-    };
-    if map.node("bind").is_none() {
-        map.problem(
-            "bind",
-            "this key is required; write the UDP address, such as 0.0.0.0:7946",
-        );
-    }
-    // A missing or invalid address has been reported. The placeholder lets reading continue.
-    let bind = address(&mut map, "bind").unwrap_or(STANDALONE);
-    let cluster = cluster(&mut map);
-    for key in ["auth_key_file", "key_secret_file"] {
-        notices.extend(map.text(key).and_then(files::permission_notice));
-    }
-    if let Some(path) = map.text("auth_key_file") {
-        watched.push(PathBuf::from(path)); // keys are rotated by changing the file
-    }
-    let keys = file_of(&mut map, "auth_key_file", files::key_ring);
-    let key_secret = file_of(&mut map, "key_secret_file", files::key_secret);
-    let tuning = tuning(&mut map, "gossip.", notices);
-    map.finish();
-    let discovery = discovery.unwrap_or_default();
-    let alone =
-        discovery.members_hint() == 0 && discovery.file.is_none() && discovery.kubernetes.is_none();
-    // These settings are optional, but leaving one out can earn a notice, depending on the address.
-    let missing = Missing {
-        cluster_id: cluster.is_none().then_some("gossip.cluster_id"),
-        peers: alone.then_some("discovery.static, dns, file or kubernetes"),
-        has_keys: keys.is_some(),
-        key_secret: key_secret.is_none().then_some("gossip.key_secret_file"),
-    };
-    notices.extend(missing.notices(bind));
-    Some(Gossip {
-        bind,
-        cluster: cluster.unwrap_or_else(crate::cluster::default_id),
-        keys,
-        key_secret,
-        tunables: tuning.tunables,
-        error_budget_ppm: tuning.error_budget_ppm,
-        discovery,
-    })
-}
-
-/// Reads `cluster_id`, or `cluster_id_hash`, which gives the id as a number.
-fn cluster(map: &mut MapReader<'_, '_>) -> Option<ClusterId> {
-    let name = map.text("cluster_id");
-    let hash = map.text("cluster_id_hash");
-    let (key, text) = match (name, hash) {
-        (Some(_), Some(_)) => {
-            map.problem(
-                "cluster_id_hash",
-                "cluster_id names the cluster already; keep one of them",
-            );
-            return None;
-        }
-        (Some(text), None) => ("cluster_id", text),
-        (None, Some(text)) => ("cluster_id_hash", text),
-        (None, None) => return None,
-    };
-    if key == "cluster_id_hash" && !text.starts_with(|c: char| c.is_ascii_digit()) {
-        map.problem(
-            key,
-            format!("`{text}` is not a number; write cluster_id: {text} for a name"),
-        );
-        return None;
-    }
-    match ClusterId::parse(text) {
-        Ok(id) => Some(id),
-        Err(error) => {
-            map.problem(key, error.to_string());
-            None
-        }
-    }
-}
-
-/// Reads the numeric settings of one section, which are shared with nginx. `section` is the prefix
-/// of their paths, such as `gossip.`.
-pub fn tuning(map: &mut MapReader<'_, '_>, section: &str, notices: &mut Vec<String>) -> Tuning {
-    let mut tuning = Tuning::default();
-    for setting in SETTINGS {
-        let Some(key) = setting.path.strip_prefix(section) else {
-            continue;
-        };
-        // A keyword, such as `fanout: auto`, stands in for the number.
-        if let Some(text) = map.node(key).and_then(|node| node.as_text())
-            && setting.apply_keyword(text, &mut tuning)
-        {
-            continue;
-        }
-        let value = match setting.syntax {
-            Syntax::Number => map.u64_in(key, setting.range.clone()),
-            Syntax::Size => map.size_bytes(key, setting.range.clone()),
-            Syntax::Duration => map.duration_ns(key, setting.range.clone()),
-        };
-        let Some(value) = value else {
-            continue;
-        };
-        if let Some(notice) = setting.apply(value, &mut tuning) {
-            notices.push(format!("{}: {notice}", setting.path));
-        }
-    }
-    tuning
 }

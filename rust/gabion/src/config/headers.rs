@@ -1,14 +1,11 @@
-//! Reads the setting `response_headers`: a list of words that says which responses get rate-limit
-//! headers, and which families of headers they get. `[always, all]` is an example.
-//!
-//! A *family* is one convention for such headers, such as `X-RateLimit-*` or `Retry-After`. By
-//! default only denials get headers, and they get those two families. gabiond and the Envoy module
-//! call `response_headers` when they read their configuration.
+//! The setting `response_headers`: a list of words, such as `[always, all]`, that says which
+//! responses get rate-limit headers, and which families of headers they get.
 
 use gabion_admit::headers::Families;
 use gabion_rule::on_off::is_off;
-use gabion_rule::policy::MapReader;
+use gabion_rule::policy::values::OneOrMany;
 use gabion_rule::policy::yaml::nearest;
+use serde::Deserialize;
 
 /// Which responses carry headers or metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -23,8 +20,10 @@ pub enum When {
 }
 
 impl When {
+    /// The words that [`When::of`] accepts.
     pub const WORDS: [&'static str; 3] = ["denied", "always", "off"];
 
+    /// Parses one word of a setting.
     pub fn of(word: &str) -> Option<When> {
         match word {
             "denied" => Some(When::Denied),
@@ -45,7 +44,7 @@ impl When {
 }
 
 /// The header families that are sent by default: `X-RateLimit-*` and `Retry-After`.
-pub const FAMILIES: Families = Families {
+const FAMILIES: Families = Families {
     x: true,
     retry_after: true,
     ..Families::NONE
@@ -53,37 +52,56 @@ pub const FAMILIES: Families = Families {
 
 /// Which responses carry headers, and of which families. Naming any family replaces the default
 /// families instead of adding to them.
-pub fn response_headers(map: &mut MapReader<'_, '_>) -> (When, Families) {
-    let words = map.texts("response_headers").unwrap_or_default();
-    let mut when = None;
-    let mut families = None;
-    for word in words {
-        if let Some(parsed) = When::of(word) {
-            if when.replace(parsed).is_some() {
-                let message = "denied, always and off cannot be combined; keep one";
-                map.problem("response_headers", message);
-            }
-        } else if word == "all" {
-            families = Some(Families::ALL);
-        } else if !families.get_or_insert(Families::NONE).add(word) {
-            let words: [&[&str]; 3] = [&When::WORDS, &Families::WORDS, &["all"]];
-            unknown(map, "response_headers", word, &words);
-        }
-    }
-    if when == Some(When::Off) && families.is_some() {
-        let message = "off sends no headers; remove the header families, or write denied or always";
-        map.problem("response_headers", message);
-    }
-    (when.unwrap_or_default(), families.unwrap_or(FAMILIES))
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "OneOrMany<String>")]
+pub struct ResponseHeaders {
+    /// Which responses carry headers.
+    pub when: When,
+    /// Which header families are sent.
+    pub families: Families,
 }
 
-/// Reports a word that is not among the `known` ones.
-pub fn unknown(map: &MapReader<'_, '_>, key: &'static str, word: &str, known: &[&[&str]]) {
-    let words: Vec<&str> = known.concat();
-    let near = nearest(word, words.iter().copied());
+impl Default for ResponseHeaders {
+    fn default() -> Self {
+        Self {
+            when: When::default(),
+            families: FAMILIES,
+        }
+    }
+}
+
+impl TryFrom<OneOrMany<String>> for ResponseHeaders {
+    type Error = String;
+
+    fn try_from(OneOrMany(words): OneOrMany<String>) -> Result<Self, String> {
+        let mut when = None;
+        let mut families = None;
+        for word in &words {
+            if let Some(parsed) = When::of(word) {
+                if when.replace(parsed).is_some() {
+                    return Err("denied, always and off cannot be combined; keep one".to_owned());
+                }
+            } else if word == "all" {
+                families = Some(Families::ALL);
+            } else if !families.get_or_insert(Families::NONE).add(word) {
+                let known = [&When::WORDS[..], &Families::WORDS, &["all"]].concat();
+                return Err(not_one_of(word, &known));
+            }
+        }
+        if when == Some(When::Off) && families.is_some() {
+            let why = "off sends no headers; remove the header families, or write denied or always";
+            return Err(why.to_owned());
+        }
+        Ok(Self {
+            when: when.unwrap_or_default(),
+            families: families.unwrap_or(FAMILIES),
+        })
+    }
+}
+
+/// The error for a word that is not among the `known` words, with the word that was probably meant.
+pub fn not_one_of(word: &str, known: &[&str]) -> String {
+    let near = nearest(word, known.iter().copied());
     let near = near.map_or(String::new(), |near| format!("; did you mean {near}?"));
-    map.problem(
-        key,
-        format!("{word} is not one of: {}{near}", words.join(", ")),
-    );
+    format!("{word} is not one of: {}{near}", known.join(", "))
 }

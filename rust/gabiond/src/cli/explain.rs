@@ -163,14 +163,14 @@ fn counter_note(rule: &AppliedRule) -> String {
 /// The number of members that a configuration lists, including this one.
 fn members_of(gossip: Option<&Gossip>) -> u64 {
     let Some(gossip) = gossip else { return 1 };
-    let peers = &gossip.discovery.addresses;
-    let own = gossip.discovery.self_addr;
+    let discovery = &gossip.discovery;
     // All members may share one list of peers, so this member's own address is not counted twice.
-    let others = peers
-        .iter()
-        .filter(|peer| Some(**peer) != own && **peer != gossip.bind);
+    let is_own = |address| address == gossip.bind || Some(address) == discovery.self_addr;
     // Each DNS name counts as one member, since names are not resolved here.
-    1 + (others.count() + gossip.discovery.names().count()) as u64
+    let peers = discovery.listed.iter().chain(&discovery.dns);
+    1 + peers
+        .filter(|peer| !peer.socket_addr().is_some_and(is_own))
+        .count() as u64
 }
 
 /// Says whether a rule that asks owners is exact at present, and which member owns the key.

@@ -87,8 +87,8 @@ struct Serve {
     #[arg(long, value_name = "LEVEL", env = "GABION_LOG")]
     log: Option<String>,
     /// The log format, which overrides the setting `log.format`.
-    #[arg(long, value_name = "FORM", value_parser = LogFormat::WORDS)]
-    log_format: Option<String>,
+    #[arg(long, value_name = "FORM")]
+    log_format: Option<LogFormat>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -370,8 +370,7 @@ fn serve(arguments: Serve, alias: &Alias) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let form = arguments.log_format.as_deref().and_then(LogFormat::of);
-    let form = form.unwrap_or(config.log.format);
+    let form = arguments.log_format.unwrap_or(config.log.format);
     let filter = arguments
         .log
         .as_deref()

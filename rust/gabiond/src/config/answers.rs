@@ -1,14 +1,12 @@
 //! The settings `response_headers` and `dynamic_metadata`.
 //!
 //! They choose what a rate-limit response carries besides its verdict: headers for the client, such
-//! as `X-RateLimit-Remaining`, and metadata for Envoy's access log. `When` says whether that
-//! happens always, never or only on a denial. A header *family* is one convention for the names and
-//! values of those headers. Errors are reported to the `MapReader`, and reading continues with
-//! defaults.
+//! as `X-RateLimit-Remaining`, and metadata for Envoy's access log.
 
-use gabion::config::{FAMILIES, When, response_headers, unknown};
+use gabion::config::{ResponseHeaders, When, not_one_of};
 use gabion_admit::headers::Families;
-use gabion_rule::policy::MapReader;
+use gabion_rule::policy::values::OneOrMany;
+use serde::Deserialize;
 
 /// What responses carry in addition to the verdict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,51 +21,57 @@ pub struct Answers {
     pub reference_fields: bool,
 }
 
+impl Answers {
+    pub(super) fn new(headers: ResponseHeaders, metadata: Metadata) -> Self {
+        Answers {
+            headers: headers.when,
+            families: headers.families,
+            metadata: metadata.when,
+            reference_fields: metadata.reference_fields,
+        }
+    }
+}
+
 impl Default for Answers {
     fn default() -> Self {
-        Answers {
-            headers: When::default(),
-            families: FAMILIES,
-            metadata: When::default(),
-            reference_fields: false,
-        }
+        Self::new(ResponseHeaders::default(), Metadata::default())
     }
 }
 
 /// The `dynamic_metadata` value that enables the fields of envoyproxy/ratelimit.
 const REFERENCE: &str = "reference";
 
-pub(super) fn answers(map: &mut MapReader<'_, '_>) -> Answers {
-    let (headers, families) = response_headers(map);
-    let mut answers = Answers {
-        headers,
-        families,
-        ..Answers::default()
-    };
-    metadata(map, &mut answers);
-    answers
+/// `dynamic_metadata`: at most one of `denied`, `always` and `off`, and optionally `reference`.
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(try_from = "OneOrMany<String>")]
+pub(super) struct Metadata {
+    when: When,
+    reference_fields: bool,
 }
 
-/// Reads `dynamic_metadata`: at most one of `denied`, `always` and `off`, and optionally
-/// `reference`.
-fn metadata(map: &mut MapReader<'_, '_>, answers: &mut Answers) {
-    const KEY: &str = "dynamic_metadata";
-    let mut when = None;
-    for word in map.texts(KEY).unwrap_or_default() {
-        match When::of(word) {
-            Some(_) if when.is_some() => {
-                map.problem(KEY, "denied, always and off cannot be combined; keep one");
+impl TryFrom<OneOrMany<String>> for Metadata {
+    type Error = String;
+
+    fn try_from(OneOrMany(words): OneOrMany<String>) -> Result<Self, String> {
+        let mut when = None;
+        let mut reference_fields = false;
+        for word in &words {
+            match When::of(word) {
+                Some(_) if when.is_some() => {
+                    return Err("denied, always and off cannot be combined; keep one".to_owned());
+                }
+                Some(parsed) => when = Some(parsed),
+                None if word == REFERENCE => reference_fields = true,
+                None => return Err(not_one_of(word, &[&When::WORDS[..], &[REFERENCE]].concat())),
             }
-            Some(parsed) => when = Some(parsed),
-            None if word == REFERENCE => answers.reference_fields = true,
-            None => unknown(map, KEY, word, &[&When::WORDS, &[REFERENCE]]),
         }
+        if when == Some(When::Off) && reference_fields {
+            let why = "off sends no metadata; remove reference, or write denied or always";
+            return Err(why.to_owned());
+        }
+        Ok(Self {
+            when: when.unwrap_or_default(),
+            reference_fields,
+        })
     }
-    if when == Some(When::Off) && answers.reference_fields {
-        map.problem(
-            KEY,
-            "off sends no metadata; remove reference, or write denied or always",
-        );
-    }
-    answers.metadata = when.unwrap_or_default();
 }

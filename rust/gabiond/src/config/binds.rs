@@ -11,6 +11,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use gabion_rule::policy::MapReader;
 use gabion_rule::policy::yaml::{Node, Value};
 
+use super::settings::Settings;
 use super::{Bind, WARNING, listen};
 
 pub(crate) const ADMIN_BIND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9090);
@@ -58,22 +59,23 @@ pub(super) struct Binds {
 }
 
 impl Binds {
-    /// Reads the four settings. An environment variable states a listener as the file does.
-    pub(super) fn read(
-        map: &mut MapReader<'_, '_>,
+    /// Checks the four settings against each other, and against those of TLS.
+    pub(super) fn check(
+        settings: &Settings,
+        map: &MapReader<'_, '_>,
         purpose: Purpose,
         notices: &mut Vec<String>,
     ) -> Self {
-        let mut binds = Self {
-            envoy: listen::bind(map, "envoy_bind"),
-            admin: listen::bind(map, "admin_bind"),
-            json: listen::bind(map, "json_bind"),
-            forward_auth: listen::bind(map, "forward_auth_bind"),
+        let binds = Self {
+            envoy: settings.envoy_bind.clone().unwrap_or_default().0,
+            admin: match &settings.admin_bind {
+                Some(listener) => listener.0.clone(),
+                None => Some(ADMIN_BIND.into()),
+            },
+            json: settings.json_bind.0.clone(),
+            forward_auth: settings.forward_auth_bind.0.clone(),
         };
-        if map.node("admin_bind").is_none() {
-            binds.admin = Some(ADMIN_BIND.into());
-        }
-        if map.node("envoy_bind").is_none() {
+        if settings.envoy_bind.is_none() {
             match purpose {
                 Purpose::Inspect => {}
                 Purpose::Check => notices.push(format!(
@@ -92,10 +94,10 @@ impl Binds {
                  this member decides no request"
             ));
         }
-        if map.node("json_tls").is_some() && binds.json.is_none() {
+        if settings.json_tls.is_some() && binds.json.is_none() {
             map.problem("json_tls", "it requires json_bind");
         }
-        if map.node("tls").is_some() && binds.envoy.is_none() {
+        if settings.tls.is_some() && binds.envoy.is_none() {
             notices.push(format!(
                 "{WARNING}tls has no effect while envoy_bind is off"
             ));

@@ -5,10 +5,11 @@
 
 use std::path::Path;
 
+use gabion::config::overlay;
 use gabion_driver::StateFile;
 use gabion_rule::Place;
 use gabion_rule::policy::PolicyError;
-use gabion_rule::policy::yaml::{Entry, Node, Pos, Value, nearest};
+use gabion_rule::policy::yaml::{Node, Pos, Value, nearest};
 
 use super::Purpose;
 use super::schema::{LISTS, settings, variable};
@@ -104,7 +105,10 @@ impl Variables {
             match setting_of(name) {
                 // Inserting a setting would hide that the file is empty.
                 Some(_) if is_empty => {}
-                Some((section, key)) => put(root, section, key, value, origin(index)),
+                Some((section, key)) => {
+                    let value = value_of(section, key, value, origin(index));
+                    overlay::put(root, section, key, value);
+                }
                 None if OTHERS.contains(&name.as_str()) || is_service_link(name, value) => {}
                 None => match unknown(name) {
                     Ok(notice) => notices.push(notice),
@@ -147,62 +151,13 @@ fn setting_of(name: &str) -> Option<(&'static str, &'static str)> {
     settings().find(|(section, key)| variable(section, key) == name)
 }
 
-/// Sets one setting in the tree, and creates its section if need be.
-fn put(root: &mut Node, section: &str, key: &str, text: &str, pos: Pos) {
-    let Some(top) = entries(root, pos) else {
-        return;
-    };
-    let map = if section.is_empty() {
-        top
-    } else {
-        let child = child(top, section, pos);
-        match entries(child, pos) {
-            Some(map) => map,
-            None => return, // not a mapping, which the reader reports
-        }
-    };
-    let value = if LISTS.contains(&(section, key)) {
-        let items = text
-            .split(',')
-            .map(str::trim)
-            .filter(|item| !item.is_empty());
-        let values = items.map(|item| Value::Text(item.to_owned()));
-        Value::List(values.map(|value| Node { pos, value }).collect())
-    } else {
-        Value::Text(text.to_owned())
-    };
-    *child(map, key, pos) = Node { pos, value };
-}
-
-/// The entries of a mapping. A null node is first replaced by an empty mapping.
-fn entries(node: &mut Node, pos: Pos) -> Option<&mut Vec<Entry>> {
-    if node.value == Value::Null {
-        *node = Node {
-            pos,
-            value: Value::Map(Vec::new()),
-        };
+/// A variable's text as the value of its setting.
+fn value_of(section: &str, key: &str, text: &str, pos: Pos) -> Node {
+    if !LISTS.contains(&(section, key)) {
+        return overlay::text(text, pos);
     }
-    match &mut node.value {
-        Value::Map(entries) => Some(entries),
-        _ => None,
-    }
-}
-
-/// The value of `key` in a mapping. A missing key is first added, with a null value.
-fn child<'m>(map: &'m mut Vec<Entry>, key: &str, pos: Pos) -> &'m mut Node {
-    if let Some(at) = map.iter().position(|entry| entry.key == key) {
-        return &mut map[at].value;
-    }
-    let at = map.len();
-    map.push(Entry {
-        key: key.to_owned(),
-        pos,
-        value: Node {
-            pos,
-            value: Value::Null,
-        },
-    });
-    &mut map[at].value
+    let items = text.split(',').map(str::trim);
+    overlay::list(items.filter(|item| !item.is_empty()), pos)
 }
 
 /// Whether Kubernetes or Docker set the variable to describe a service named "gabion", as with

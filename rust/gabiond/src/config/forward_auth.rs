@@ -13,14 +13,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::http::{HeaderName, StatusCode};
 use bytes::Bytes;
-use gabion::config::unknown;
+use gabion::config::not_one_of;
+use gabion::config::values::number;
 use gabion::http_request::{Field, Needs, descriptors};
 use gabion_rule::attributes::{Attributes, Networks};
-use gabion_rule::policy::yaml::Node;
-use gabion_rule::policy::{MapReader, Problems};
+use gabion_rule::policy::MapReader;
+use gabion_rule::policy::values::{Entries, OneOrMany, parsed};
 use gabion_rule::{Mode, Rule, RuleTable};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
 
-use super::{Bind, Tls, WARNING, listen, located_name};
+use super::{Bind, Tls, WARNING, located_name};
 
 /// The statuses by which gabiond or a proxy says that there is no verdict. `reject_status` must not
 /// be one of them, so that a proxy can tell a denial from a failure.
@@ -43,31 +46,75 @@ pub(crate) struct ForwardAuth {
     pub(crate) descriptors: Vec<Vec<Vec<u8>>>,
 }
 
-/// Reads the settings; `None` if forward auth is off, or an error was reported. `rules` is `None`
-/// if the rules had errors.
-pub(super) fn read(
-    top: &mut MapReader<'_, '_>,
+/// The section `forward_auth`, as it is written.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct ForwardAuthConfig {
+    trusted_proxies: OneOrMany<String>,
+    domain: Option<String>,
+    /// The header that holds each attribute.
+    headers: Entries<Header>,
+    #[serde(deserialize_with = "reject_status")]
+    reject_status: Option<StatusCode>,
+}
+
+struct Header(HeaderName);
+
+impl<'de> Deserialize<'de> for Header {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        parsed(deserializer, |text| {
+            let why = "expected the name of a header, such as x-user";
+            text.parse().map(Header).map_err(|_| why)
+        })
+    }
+}
+
+fn reject_status<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<StatusCode>, D::Error> {
+    let code = number::<400, 599, u16, _>(deserializer)?;
+    if NO_VERDICT.contains(&code) {
+        let why = format!("{NO_VERDICT:?} mean that there is no verdict; write 429 or 503");
+        return Err(D::Error::custom(why));
+    }
+    Ok(StatusCode::from_u16(code).ok())
+}
+
+/// Checks the settings against each other and the rules; `None` if forward auth is off, or an error
+/// was reported. `rules` is `None` if the rules had errors.
+pub(super) fn check(
+    document: &MapReader<'_, '_>,
+    section: Option<ForwardAuthConfig>,
     bind: Option<Bind>,
+    tls: Option<Tls>,
     rules: Option<&RuleTable>,
-    problems: &Problems,
     notices: &mut Vec<String>,
 ) -> Option<ForwardAuth> {
-    let tls = listen::tls(top, "forward_auth_tls");
     if tls.is_some() && bind.is_none() {
-        top.problem("forward_auth_tls", "it requires forward_auth_bind");
+        document.problem("forward_auth_tls", "it requires forward_auth_bind");
     }
-    let Some(mut map) = top.map("forward_auth") else {
+    let Some(section) = section else {
         if bind.is_some() {
             let advice = "it requires the section forward_auth, with trusted_proxies";
-            top.problem("forward_auth_bind", advice);
+            document.problem("forward_auth_bind", advice);
         }
         return None;
     };
-    let trusted_proxies = trusted_proxies(&mut map, bind.as_ref());
-    let headers = headers(&mut map, problems);
-    let reject_status = reject_status(&mut map);
-    let domain = domain(&mut map, rules.map_or(&[], RuleTable::rules));
-    map.finish();
+    let trusted_proxies = trusted_proxies(document, &section.trusted_proxies.0, bind.as_ref());
+    let mut headers = BTreeMap::new();
+    for (attribute, Header(name)) in section.headers.0 {
+        // Rules take an entry named `status` for the report of a response, not for a request.
+        if attribute == "status" {
+            let why = "a request with a status would skip the rules; remove it";
+            document.problem("forward_auth.headers.status", why);
+        }
+        headers.insert(Bytes::from(attribute), name);
+    }
+    let reject_status = section
+        .reject_status
+        .unwrap_or(StatusCode::TOO_MANY_REQUESTS);
+    let all_rules = rules.map_or(&[][..], RuleTable::rules);
+    let domain = domain(document, section.domain.as_deref(), all_rules);
     let table = rules?;
     let Some(bind) = bind else {
         notices.push("forward_auth has no effect without forward_auth_bind".to_owned());
@@ -94,13 +141,16 @@ pub(super) fn read(
 
 /// The callers that may use the port. A TCP port requires them, since a caller states the client's
 /// address. A Unix socket is protected by its file's mode.
-fn trusted_proxies(map: &mut MapReader<'_, '_>, bind: Option<&Bind>) -> Option<Networks> {
-    const KEY: &str = "trusted_proxies";
-    let entries = map.texts(KEY).unwrap_or_default();
+fn trusted_proxies(
+    map: &MapReader<'_, '_>,
+    entries: &[String],
+    bind: Option<&Bind>,
+) -> Option<Networks> {
+    const KEY: &str = "forward_auth.trusted_proxies";
     if entries.is_empty() && bind.and_then(Bind::tcp).is_some() {
         map.problem(KEY, "list the proxies that may call, such as [127.0.0.1]");
     }
-    match Networks::parse(KEY, &entries) {
+    match Networks::parse("trusted_proxies", entries) {
         Ok(networks) => Some(networks),
         Err(errors) => {
             for (_, error) in errors {
@@ -111,47 +161,17 @@ fn trusted_proxies(map: &mut MapReader<'_, '_>, bind: Option<&Bind>) -> Option<N
     }
 }
 
-/// Reads `forward_auth.headers`, which maps attributes to the headers that hold them.
-fn headers(map: &mut MapReader<'_, '_>, problems: &Problems) -> BTreeMap<Bytes, HeaderName> {
-    // `map` reports a value that is no mapping. The keys are free-form, so the raw node is read.
-    let node = map.map("headers").and(map.node("headers"));
-    let mut headers = BTreeMap::new();
-    for entry in node.and_then(Node::as_map).unwrap_or_default() {
-        // Rules take an entry named `status` for the report of a response, not for a request.
-        let why = if entry.key == "status" {
-            "a request with a status would skip the rules; remove it"
-        } else if let Some(Ok(name)) = entry.value.as_text().map(str::parse) {
-            headers.insert(entry.key.clone().into(), name);
-            continue;
-        } else {
-            "expected the name of a header, such as x-user"
-        };
-        let path = format!("forward_auth.headers.{}", entry.key);
-        problems.at(entry.value.pos, &path, why);
-    }
-    headers
-}
-
-fn reject_status(map: &mut MapReader<'_, '_>) -> StatusCode {
-    let code = map.u64_in("reject_status", 400..=599);
-    let status = code.and_then(|code| StatusCode::from_u16(code.try_into().ok()?).ok());
-    if status.is_some_and(|status| NO_VERDICT.contains(&status.as_u16())) {
-        let why = format!("{NO_VERDICT:?} mean that there is no verdict; write 429 or 503");
-        map.problem("reject_status", why);
-    }
-    status.unwrap_or(StatusCode::TOO_MANY_REQUESTS)
-}
-
 /// The domain of all calls, which may be omitted if the rules have only one.
-fn domain(map: &mut MapReader<'_, '_>, rules: &[Rule]) -> String {
+fn domain(map: &MapReader<'_, '_>, written: Option<&str>, rules: &[Rule]) -> String {
     let names = Vec::from_iter(BTreeSet::from_iter(rules.iter().map(|rule| &*rule.domain)));
-    let written = map.text("domain");
     match (written, &names[..]) {
         (None, [_, _, ..]) => {
             let why = format!("this key is required; write one of: {}", names.join(", "));
-            map.problem("domain", why);
+            map.problem("forward_auth.domain", why);
         }
-        (Some(name), [_, ..]) if !names.contains(&name) => unknown(map, "domain", name, &[&names]),
+        (Some(name), [_, ..]) if !names.contains(&name) => {
+            map.problem("forward_auth.domain", not_one_of(name, &names));
+        }
         _ => {}
     }
     // Without rules, any name admits everything.

@@ -1,25 +1,18 @@
-//! Reads the listen addresses, and the sections `server`, `tls`, `admin_tls` and `json_tls`.
-//!
-//! Nothing is bound here. Each function takes a `MapReader`, a cursor on one YAML mapping, and
-//! reports an invalid value to it with `problem`. It then continues with a default, so that the
-//! operator sees all errors at once. `finish` reports the keys that nothing has read.
-//!
-//! Certificate files are loaded and checked as part of validation.
+//! The addresses that gabiond can listen on, and the section `server`. Nothing is bound here.
 
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use gabion::config::ADDRESS_ADVICE;
-use gabion::settings::parse_address;
+use gabion::config::values::{ADDRESS_ADVICE, number, parse_address, size, time};
 use gabion_rule::on_off::is_off;
 use gabion_rule::policy::MapReader;
-use gabion_rule::policy::yaml::Node;
-use serde::{Serialize, Serializer};
+use gabion_rule::policy::values::parsed;
+use serde::de::IntoDeserializer as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::limits;
-use crate::tls::{self, Tls, TlsFile};
+use crate::limits::{self, CONNECTIONS_MAX, HEADER_BYTES_MAX, REQUEST_BYTES_MAX, STREAMS_MAX};
 
 /// An address that can be listened on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,31 +55,44 @@ impl From<SocketAddr> for Bind {
 }
 
 /// Limits and timeouts of the gRPC port, and the mode of all Unix socket files.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(default)]
 pub struct Server {
     /// The most open connections; further ones wait in the listen backlog.
+    #[serde(deserialize_with = "number::<1, CONNECTIONS_MAX, _, _>")]
     pub max_connections: usize,
     /// The most concurrent calls on one connection.
+    #[serde(rename = "max_streams_per_connection")]
+    #[serde(deserialize_with = "number::<1, STREAMS_MAX, _, _>")]
     pub max_streams: u32,
     /// Largest request message, bytes.
+    #[serde(deserialize_with = "size::<1_024, REQUEST_BYTES_MAX, _, _>")]
     pub max_request_bytes: usize,
     /// Largest set of request headers, bytes.
+    #[serde(deserialize_with = "size::<1_024, HEADER_BYTES_MAX, _, _>")]
     pub max_header_bytes: u32,
     /// How often an idle client is pinged; `None` disables pings.
+    #[serde(deserialize_with = "connection_time_or_off")]
     pub keepalive_interval: Option<Duration>,
     /// How long a client may take to answer a ping.
+    #[serde(deserialize_with = "connection_time")]
     pub keepalive_timeout: Duration,
     /// The time allowed for the TLS handshake and the first bytes.
+    #[serde(deserialize_with = "connection_time")]
     pub handshake_timeout: Duration,
     /// How long an established connection may send nothing; `None` is unlimited.
+    #[serde(deserialize_with = "connection_time_or_off")]
     pub idle_timeout: Option<Duration>,
     /// How long a write may make no progress.
+    #[serde(deserialize_with = "connection_time")]
     pub write_timeout: Duration,
     /// The age at which a connection is gracefully closed; `None` is unlimited.
+    #[serde(deserialize_with = "connection_time_or_off")]
     pub max_connection_age: Option<Duration>,
     /// Whether gRPC reflection is enabled.
     pub reflection: bool,
     /// Permissions of socket files.
+    #[serde(deserialize_with = "file_mode")]
     pub socket_mode: u32,
 }
 
@@ -139,24 +145,25 @@ fn covers(any: SocketAddr, one: SocketAddr) -> bool {
     any.ip().is_unspecified() && (any.is_ipv6() || one.is_ipv4())
 }
 
-/// Reads a listen address. `None` if the key is absent, `off`, or invalid and already reported.
-pub(super) fn bind(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<Bind> {
-    let text = map.text(key)?;
-    if is_off(text) {
-        return None;
-    }
-    let parsed = match text.strip_prefix("unix:") {
-        Some(path) => socket_path(path),
-        None => parse_address(text).map(Bind::Tcp).ok_or_else(|| {
-            format!("`{text}` is {ADDRESS_ADVICE}, or unix:/path/of/socket, or off")
-        }),
-    };
-    match parsed {
-        Ok(bind) => Some(bind),
-        Err(message) => {
-            map.problem(key, message);
-            None
+/// The value of a setting such as `json_bind`; `None` if the listener is `off`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(try_from = "String")]
+pub(super) struct Listener(pub(super) Option<Bind>);
+
+impl TryFrom<String> for Listener {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        if is_off(&text) {
+            return Ok(Self(None));
         }
+        let bind = match text.strip_prefix("unix:") {
+            Some(path) => socket_path(path)?,
+            None => parse_address(&text).map(Bind::Tcp).ok_or_else(|| {
+                format!("`{text}` is {ADDRESS_ADVICE}, or unix:/path/of/socket, or off")
+            })?,
+        };
+        Ok(Self(Some(bind)))
     }
 }
 
@@ -183,105 +190,49 @@ fn socket_path(text: &str) -> Result<Bind, String> {
     Ok(Bind::Unix(PathBuf::from(path)))
 }
 
-pub(super) fn server(map: &mut MapReader<'_, '_>) -> Server {
-    let mut server = Server::default();
-    let Some(mut map) = map.map("server") else {
-        return server;
-    };
-    if let Some(n) = map.u64_in("max_connections", 1..=limits::CONNECTIONS_MAX) {
-        server.max_connections = usize::try_from(n).unwrap_or(usize::MAX);
-    }
-    if let Some(n) = map.u64_in("max_streams_per_connection", 1..=limits::STREAMS_MAX) {
-        server.max_streams = u32::try_from(n).unwrap_or(u32::MAX);
-    }
-    if let Some(n) = map.size_bytes("max_request_bytes", 1_024..=limits::REQUEST_BYTES_MAX) {
-        server.max_request_bytes = usize::try_from(n).unwrap_or(usize::MAX);
-    }
-    if let Some(n) = map.size_bytes("max_header_bytes", 1_024..=limits::HEADER_BYTES_MAX) {
-        server.max_header_bytes = u32::try_from(n).unwrap_or(u32::MAX);
-    }
-    times(&mut map, &mut server);
-    server.reflection = map.bool("reflection").unwrap_or(server.reflection);
-    server.socket_mode = socket_mode(&mut map).unwrap_or(server.socket_mode);
-    map.finish();
-    server
-}
-
-/// Reads the timeouts and intervals of `server`.
-fn times(map: &mut MapReader<'_, '_>, server: &mut Server) {
-    server.keepalive_interval =
-        time_or_off(map, "keepalive_interval").unwrap_or(server.keepalive_interval);
-    server.keepalive_timeout = time(map, "keepalive_timeout").unwrap_or(server.keepalive_timeout);
-    server.handshake_timeout = time(map, "handshake_timeout").unwrap_or(server.handshake_timeout);
-    server.idle_timeout = time_or_off(map, "idle_timeout").unwrap_or(server.idle_timeout);
-    server.write_timeout = time(map, "write_timeout").unwrap_or(server.write_timeout);
-    server.max_connection_age =
-        time_or_off(map, "max_connection_age").unwrap_or(server.max_connection_age);
-    if let (Some(idle), Some(every)) = (server.idle_timeout, server.keepalive_interval)
-        && idle < every
-    {
-        map.problem(
-            "idle_timeout",
-            format!(
-                "{}s is less than keepalive_interval ({}s): healthy clients \
-                     would be disconnected before the first ping. Raise it, or lower \
-                     keepalive_interval",
+impl Server {
+    /// Reports timeouts that contradict each other.
+    pub(super) fn check(&self, document: &MapReader<'_, '_>) {
+        if let (Some(idle), Some(every)) = (self.idle_timeout, self.keepalive_interval)
+            && idle < every
+        {
+            let why = format!(
+                "{}s is less than keepalive_interval ({}s): healthy clients would be disconnected \
+                 before the first ping. Raise it, or lower keepalive_interval",
                 idle.as_secs_f64(),
                 every.as_secs_f64()
-            ),
-        );
-    }
-}
-
-fn time(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<Duration> {
-    let range = limits::CONNECTION_TIME_MIN_NS..=limits::CONNECTION_TIME_MAX_NS;
-    map.duration_ns(key, range).map(Duration::from_nanos)
-}
-
-/// `Some(None)` for `off`.
-fn time_or_off(map: &mut MapReader<'_, '_>, key: &'static str) -> Option<Option<Duration>> {
-    if map.node(key).and_then(Node::as_text).is_some_and(is_off) {
-        return Some(None);
-    }
-    time(map, key).map(Some)
-}
-
-/// Reads an octal file mode.
-fn socket_mode(map: &mut MapReader<'_, '_>) -> Option<u32> {
-    let text = map.text("socket_mode")?;
-    let digits = text.strip_prefix("0o").unwrap_or(text);
-    match u32::from_str_radix(digits, 8) {
-        Ok(mode) if mode <= 0o777 && !digits.starts_with('+') => Some(mode),
-        _ => {
-            let message =
-                format!("`{text}` is not a file mode; write three octal digits, such as 0660");
-            map.problem("socket_mode", message);
-            None
+            );
+            document.problem("server.idle_timeout", why);
         }
     }
 }
 
-/// Reads a TLS section, and loads its files once so that errors in them are reported now.
-pub(super) fn tls(map: &mut MapReader<'_, '_>, section: &'static str) -> Option<Tls> {
-    let mut map = map.map(section)?;
-    let cert_file = map.required_text("cert_file").map(PathBuf::from);
-    let key_file = map.required_text("key_file").map(PathBuf::from);
-    let client_ca_file = map.text("client_ca_file").map(PathBuf::from);
-    let only_tls13 = map.word("min_version", &["1.2", "1.3"]) == Some("1.3");
-    let tls = cert_file.zip(key_file).map(|(cert_file, key_file)| Tls {
-        cert_file,
-        key_file,
-        client_ca_file,
-        only_tls13,
-    });
-    if let Some(Err(error)) = tls.as_ref().map(tls::check) {
-        let key = match error.file {
-            TlsFile::Certificate => "cert_file",
-            TlsFile::Key => "key_file",
-            TlsFile::ClientAuthority => "client_ca_file",
-        };
-        map.problem(key, error.to_string());
+/// A timeout or interval of a connection.
+fn connection_time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    time::<{ limits::CONNECTION_TIME_MIN_NS }, { limits::CONNECTION_TIME_MAX_NS }, _, _>(
+        deserializer,
+    )
+}
+
+fn connection_time_or_off<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Duration>, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    if is_off(&text) {
+        return Ok(None);
     }
-    map.finish();
-    tls
+    connection_time(text.into_deserializer()).map(Some)
+}
+
+/// An octal file mode.
+fn file_mode<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
+    parsed(deserializer, |text| {
+        let digits = text.strip_prefix("0o").unwrap_or(text);
+        match u32::from_str_radix(digits, 8) {
+            Ok(mode) if mode <= 0o777 && !digits.starts_with('+') => Ok(mode),
+            _ => Err(format!(
+                "`{text}` is not a file mode; write three octal digits, such as 0660"
+            )),
+        }
+    })
 }

@@ -1,12 +1,8 @@
 //! The configuration: one YAML file, overridden by `GABION_*` environment variables.
 //!
-//! A configuration is accepted or rejected as a whole. Loading stops at the first step that fails,
-//! and reports that step's errors together, each with its location. A number that is out of range
-//! is an error rather than truncated.
-//!
-//! Loading has three steps: the file is parsed into a YAML tree, `env` inserts the variables into
-//! that tree, and `read` converts the tree to typed settings. The start, `gabiond check` and every
-//! reload all do this.
+//! The file is parsed into a YAML tree, `env` inserts the variables into that tree, the structs of
+//! `settings` are deserialized from it, and `read` checks them against each other and the rules.
+//! The start, `gabiond check` and every reload all do this, and accept or reject the whole.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,12 +10,9 @@ use std::time::Duration;
 
 use gabion::exact::Timeout;
 use gabion_driver::StateFile;
-use gabion_observe::masking::Disclosure;
 use gabion_rule::attributes::Attributes;
 use gabion_rule::policy::{FlagSpec, MapReader, Problems, yaml};
 use gabion_rule::{Rule, RuleTable};
-
-use crate::limits;
 
 mod answers;
 mod binds;
@@ -32,6 +25,7 @@ mod observe;
 mod read;
 mod reference;
 mod schema;
+mod settings;
 mod shortfalls;
 mod startup;
 
@@ -44,10 +38,12 @@ pub use error::ConfigError;
 pub(crate) use error::lines;
 pub(crate) use files::read_bounded;
 pub(crate) use forward_auth::ForwardAuth;
-pub use gabion::config::{Discovery, Gossip, Kubernetes, When};
+pub use gabion::config::{Discovery, Gossip, When};
 pub use gabion_support::files::AdminToken;
 pub use listen::{Bind, Server};
+pub use observe::{Log, LogFormat, Observe, Traces};
 pub use reference::{Directory, Reading, read_directory};
+pub use settings::Runtime;
 pub(crate) use startup::startup_settings;
 
 /// The prefix of those [`Config::notices`] that mean that a limit may not be enforced.
@@ -118,95 +114,6 @@ pub struct Config {
     pub notices: Vec<String>,
 }
 
-/// The format of log lines.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum LogFormat {
-    /// Human-readable text.
-    #[default]
-    Text,
-    /// One JSON object per line.
-    Json,
-    /// `key=value` pairs.
-    Logfmt,
-}
-
-impl LogFormat {
-    /// The accepted values of `log.format`.
-    pub const WORDS: [&'static str; 3] = ["text", "json", "logfmt"];
-
-    /// Parses a value of `log.format`.
-    pub fn of(word: &str) -> Option<Self> {
-        match word {
-            "text" => Some(LogFormat::Text),
-            "json" => Some(LogFormat::Json),
-            "logfmt" => Some(LogFormat::Logfmt),
-            _ => None,
-        }
-    }
-}
-
-/// The section `log`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct Log {
-    /// The format of log lines.
-    pub format: LogFormat,
-}
-
-/// The section `traces`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Traces {
-    /// The OTLP/gRPC collector, as `http://HOST:PORT`.
-    pub endpoint: String,
-    /// One in this many calls without a parent trace is sampled.
-    pub sample_every: u32,
-}
-
-/// Sampling, denial logging and metric cardinality.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Observe {
-    /// Whether keys are sampled for `/keys`.
-    pub keys: bool,
-    /// One in this many decisions is sampled.
-    pub sample: u32,
-    /// Whether descriptor values are masked if they look like credentials, shown or hashed.
-    pub values: Disclosure,
-    /// The most denials logged per rule per second; 0 logs none.
-    pub denials_per_second: u16,
-    /// How many rules get their own metric series.
-    pub rule_series: usize,
-    /// How many descriptor values get their own metric series.
-    pub value_series: usize,
-}
-
-impl Default for Observe {
-    fn default() -> Self {
-        Self {
-            keys: true,
-            sample: limits::SAMPLE_DEFAULT,
-            values: Disclosure::default(),
-            denials_per_second: limits::DENIALS_DEFAULT,
-            rule_series: limits::RULE_SERIES_DEFAULT,
-            value_series: limits::VALUE_SERIES_DEFAULT,
-        }
-    }
-}
-
-/// Threads and seeds.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Runtime {
-    /// Threads that serve gRPC; `None`: one per core.
-    pub worker_threads: Option<usize>,
-    /// Seed of gossip's random choices; `None`: the system's entropy.
-    pub rng_seed: Option<u64>,
-    /// Seed of the node id; `None`: random at every start.
-    pub node_id_seed: Option<String>,
-    /// For tests: shifts the clock forward at start-up, by at most an hour.
-    pub clock_ahead_ns: u64,
-    /// This member's zero-based ordinal, which selects its share of `pace: strict` rules. Those
-    /// rules divide their limit into a fixed share for each member.
-    pub member_place: Option<u32>,
-}
-
 impl Config {
     /// Reads a configuration file and applies the environment's overrides.
     ///
@@ -269,8 +176,11 @@ impl Config {
     ) -> Result<Self, ConfigError> {
         let notices = variables.lay_over(&mut root).map_err(ConfigError::Faults)?;
         let problems = Problems::new(name);
-        let read = MapReader::new(&root, "", &problems)
-            .and_then(|map| read::config(map, base, &problems, notices, variables, purpose));
+        let read = MapReader::new(&root, "", &problems).and_then(|mut map| {
+            let config = read::config(&mut map, base, &problems, notices, variables, purpose);
+            map.finish();
+            config
+        });
         match read {
             Some(config) if problems.is_empty() => Ok(config),
             _ => Err(ConfigError::Faults(

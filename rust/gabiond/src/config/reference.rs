@@ -10,8 +10,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use gabion_rule::Place;
-use gabion_rule::policy::{MapReader, Policy, PolicyError, Problems};
+use gabion_rule::policy::{Policy, PolicyError, Problems};
 use gabion_rule::reference::{self, Options, SourceFile};
+use serde::Deserialize;
 
 use super::ConfigError;
 use super::files::read_config;
@@ -86,43 +87,61 @@ fn read(path: &Path, reading: Reading) -> Result<Directory, Vec<PolicyError>> {
     }
 }
 
-/// Reads the `reference` section; `None` if it is absent or errors were reported.
-pub(super) fn section(
-    map: &mut MapReader<'_, '_>,
+/// The section `reference`.
+#[derive(Deserialize)]
+pub(super) struct ReferenceConfig {
+    directory: PathBuf,
+    #[serde(default)]
+    ignore_dot_files: bool,
+    #[serde(default)]
+    merge_domains: bool,
+    #[serde(default)]
+    shadow_mode: bool,
+    #[serde(default)]
+    quota_mode: bool,
+    /// With this, a month is a calendar month instead of 30 days.
+    #[serde(default)]
+    calendar_months: bool,
+    #[serde(default)]
+    pace: ReferencePace,
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum ReferencePace {
+    #[default]
+    Fast,
+    Exact,
+}
+
+/// Reads the rules that the section names, or those of `xds`; `None` if errors were reported.
+pub(super) fn load(
+    section: &ReferenceConfig,
     xds: Option<&crate::options::Files>,
     problems: &Problems,
 ) -> Option<Directory> {
-    let mut map = map.map("reference")?;
     let reading = Reading {
-        ignore_dot_files: map.bool("ignore_dot_files").unwrap_or(false),
+        ignore_dot_files: section.ignore_dot_files,
         options: Options {
-            merge_domains: map.bool("merge_domains").unwrap_or(false),
-            shadow_mode: map.bool("shadow_mode").unwrap_or(false),
-            quota_mode: map.bool("quota_mode").unwrap_or(false),
+            merge_domains: section.merge_domains,
+            shadow_mode: section.shadow_mode,
+            quota_mode: section.quota_mode,
         },
     };
-    // With this, a month is a calendar month instead of 30 days.
-    let calendar_months = map.bool("calendar_months").unwrap_or(false);
-    let pace = map.text("pace").unwrap_or("fast");
-    if !["fast", "exact"].contains(&pace) {
-        map.problem("pace", format!("{pace} is not one of: fast, exact"));
-    }
-    let path = map.required_text("directory").map(PathBuf::from);
-    map.finish();
     let found = match xds {
         Some(files) => reference::read(files, reading.options).map(|policy| Directory {
             policy,
             notices: Vec::new(),
             watched: Vec::new(),
         }),
-        None => read(&path?, reading),
+        None => read(&section.directory, reading),
     };
     match found {
         Ok(mut directory) => {
-            if calendar_months {
+            if section.calendar_months {
                 reference::use_calendar_months(&mut directory.policy);
             }
-            if pace == "exact" {
+            if section.pace == ReferencePace::Exact {
                 make_exact(&mut directory.policy);
             }
             Some(directory)

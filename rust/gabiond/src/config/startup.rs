@@ -6,7 +6,7 @@
 
 use std::fmt::Debug;
 
-use gabion::config::member::StartupSettings;
+use gabion::config::StartupSettings;
 
 use crate::config::{Config, Runtime};
 

@@ -60,25 +60,26 @@ fn a_deployed_file_with_every_knob_loads() {
     assert_eq!(config.storage.max_descriptor_bytes, 4096);
     assert_eq!(config.storage.max_key_bytes, 1024);
     assert_eq!(config.storage.table_bytes, 8 << 20);
-    assert_eq!(config.runtime.rng_seed, Some(7));
+    assert_eq!(config.runtime.seeds.rng_seed, Some(7));
     assert_eq!(config.runtime.clock_ahead_ns, 30_000_000_000);
     let gossip = config.gossip.unwrap();
     assert_eq!(gossip.bind.to_string(), "0.0.0.0:7946");
     assert_eq!(gossip.cluster.tag(), 0x1f);
     assert_eq!(gossip.error_budget_ppm, Some(5_000));
     assert_eq!(gossip.tunables.min_emit_interval_ns, 2_000_000);
-    assert_eq!(gossip.tunables.max_cells, 100_000);
+    assert_eq!(config.max_cells, Some(100_000));
     assert_eq!(gossip.tunables.fanout, gabion_node::Fanout::Members(3));
-    assert_eq!(gossip.discovery.addresses.len(), 2);
+    assert_eq!(gossip.discovery.listed.len(), 2);
     assert_eq!(
         gossip.discovery.dns,
-        Some(("gabion.example".to_owned(), 7946))
+        ["gabion.example:7946".parse().unwrap()]
     );
-    let kubernetes = gossip.discovery.kubernetes.unwrap();
-    assert_eq!(kubernetes.watched.namespaces, ["a"]);
-    assert_eq!(kubernetes.watched.services[0].to_string(), "b");
-    assert_eq!(kubernetes.watched.port.to_string(), "gossip");
-    assert_eq!(kubernetes.peers_max, Some(10));
+    assert!(gossip.discovery.uses_kubernetes());
+    let watched = gossip.discovery.watched();
+    assert_eq!(watched.namespaces, ["a"]);
+    assert_eq!(watched.services[0].to_string(), "b");
+    assert_eq!(watched.port.to_string(), "gossip");
+    assert_eq!(gossip.discovery.peers_max, Some(10));
     let needed = ["peer_capacity", "service_allow", "namespace_allow"];
     let notices = config.notices.concat();
     assert!(!needed.iter().any(|key| notices.contains(key)), "{notices}");
@@ -88,24 +89,24 @@ fn a_deployed_file_with_every_knob_loads() {
 fn discovery_by_kubernetes_is_on_when_something_is_named_or_when_it_is_switched_on() {
     let with = |discovery: &str| {
         let text = format!("{LIMITS}gossip: {{bind: ':0'}}\ndiscovery: {{{discovery}}}\n");
-        load(&text).unwrap().gossip.unwrap().discovery.kubernetes
+        load(&text).unwrap().gossip.unwrap().discovery
     };
     for off in [
         "",
         "namespace_allow: []",
         "service_allow: [a], kubernetes: false",
     ] {
-        assert!(with(off).is_none(), "{off}");
+        assert!(!with(off).uses_kubernetes(), "{off}");
     }
     for on in [
         "kubernetes: true",
         "namespace_allow: a",
         "service_allow: [a/b]",
     ] {
-        assert!(with(on).is_some(), "{on}");
+        assert!(with(on).uses_kubernetes(), "{on}");
     }
-    let port = with("kubernetes: true, gossip_port: 7946").unwrap();
-    assert_eq!(port.watched.port.to_string(), "7946");
+    let port = with("kubernetes: true, gossip_port: 7946");
+    assert_eq!(port.watched().port.to_string(), "7946");
     // Without `gossip`, Kubernetes settings are still accepted.
     let alone = load(&format!("{LIMITS}discovery: {{namespace_allow: [a]}}\n")).unwrap();
     assert!(alone.gossip.is_none());
@@ -240,7 +241,7 @@ fn environment_variables_win_over_the_file_and_are_checked_alike() {
     assert_eq!(config.storage.table_bytes, 1 << 20);
     let gossip = config.gossip.unwrap();
     assert_eq!(gossip.bind.port(), 3);
-    assert_eq!(gossip.discovery.addresses.len(), 2);
+    assert_eq!(gossip.discovery.listed.len(), 2);
     let error = load_with(&text, &[("GABION_STORAGE_MAX_CELLS", "many")])
         .unwrap_err()
         .to_string();

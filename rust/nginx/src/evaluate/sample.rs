@@ -113,7 +113,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
     /// Whether a key's text is kept with a denial or a delay: if `gabion_admin` shows it here, or a
     /// counter secret protects it on its way to other members. `record_denial` has one exception.
     fn keeps_texts(&self) -> bool {
-        self.settings.serves_admin || self.settings.key_secret.is_some()
+        self.settings.serves_admin || self.settings.has_key_secret()
     }
 
     /// Adds a delayed request to the history that the admin API shows.

@@ -139,7 +139,7 @@ impl Draft {
     ///
     /// Each stock zone becomes an ordinary zone with one rule, so `add_to` precedes the catalog. If
     /// the configuration defines `$remote_address`, the attribute of that name reads it in place of
-    /// its default. `settings.bind` is the gossip address, so counters are shared only if it is
+    /// its default. `gossip_bind` is the gossip address, so counters are shared only if it is
     /// set.
     fn end_block(&mut self, cf: &Conf<'_>) -> Result<(), ConfError> {
         let has_changed = std::mem::take(&mut self.has_changed);
@@ -156,7 +156,7 @@ impl Draft {
         let mut warnings = never_reached(outline);
         for family in Family::ALL {
             if self.stock[family as usize].is_mentioned() {
-                let is_shared = self.settings.bind.is_some();
+                let is_shared = self.settings.gossip_bind().is_some();
                 warnings.extend(missed_prefixes(outline, family, is_shared));
             }
         }
@@ -298,7 +298,7 @@ impl Draft {
         self.settings.finish()?;
         let outline = self.outline.get_or_insert_with(|| lint::outline(cf));
         let mut warnings = http3::unfit_keys(outline, catalog);
-        if self.settings.bind.is_some() {
+        if self.settings.gossip_bind().is_some() {
             warnings.extend(unshareable_keys(outline, catalog, &self.settings));
         }
         warnings.extend(misplaced_limits(
@@ -323,7 +323,7 @@ impl Draft {
                     .carry_over(catalogs, hasher.as_ref(), monotonic_ns())
             })
         });
-        if catalog.rules.is_empty() && settings.bind.is_some() {
+        if catalog.rules.is_empty() && settings.gossip_bind().is_some() {
             log::say(log::WARN, NO_RULES, "no_rules");
         }
         // Gossip's memory is sized from the zones, which now include the hidden ones.

@@ -169,7 +169,7 @@ pub(super) fn start(ready: &Ready) {
 /// Lets a key's counter be read again after its last request, when peers' hits may have taken it
 /// over a threshold. `None` without gossip.
 fn counter_reader(ready: &Ready) -> Option<Reader> {
-    ready.settings.bind?;
+    ready.settings.gossip_bind()?;
     let sink = upkeep::sink(ready)?;
     let zone = Arc::clone(ready.first_zone()?);
     Some(Box::new(move |look| {

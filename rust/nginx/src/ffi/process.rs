@@ -316,7 +316,7 @@ fn duty(drain: &Drain, settings: &Settings) -> Duty {
     };
     if resigns {
         Duty::Resign
-    } else if process.is_leaving && settings.bind.is_some() && settings.is_upgrading() {
+    } else if process.is_leaving && settings.gossip_bind().is_some() && settings.is_upgrading() {
         Duty::Drain
     } else {
         Duty::Serve

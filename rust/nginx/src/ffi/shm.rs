@@ -111,7 +111,7 @@ fn declarations(ready: &Ready) -> Vec<Declaration> {
         });
     };
     // `bind` is the gossip address.
-    if has_counters && settings.bind.is_some() {
+    if has_counters && settings.gossip_bind().is_some() {
         let rules = ready.catalog.zones.iter().map(|plan| plan.subs.len()).sum();
         add_internal(Content::Annex, ANNEX_ZONE, annex_bytes(rules) + SLAB_BYTES);
     }
@@ -383,7 +383,7 @@ pub(super) fn same_keys(old: &Ready, ready: &Ready) -> bool {
 
 /// Whether the secret comes from the settings, so that all members have it, and is not generated.
 fn has_shared_secret(ready: &Ready) -> bool {
-    ready.settings.bind.is_some() || ready.settings.key_secret.is_some()
+    ready.settings.gossip_bind().is_some() || ready.settings.has_key_secret()
 }
 
 /// The hash of a fixed input, by which two secrets can be compared.

@@ -74,7 +74,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         settings: &Settings,
         say: &Logger<'_>,
     ) {
-        let tells_peers = settings.bind.is_some() && duty != Duty::Resign;
+        let tells_peers = settings.gossip_bind().is_some() && duty != Duty::Resign;
         if !(tells_peers || settings.state_file().is_some()) || !has_unsaved(&self.parts) {
             return;
         }

@@ -8,7 +8,7 @@
 use std::net::SocketAddr;
 
 use gabion::cluster::{Cluster, Peers};
-use gabion_discovery::{KubernetesPeers, PeerSet};
+use gabion_discovery::PeerSet;
 use gabion_driver::GossipStatus;
 use gabion_node::FormerPeer;
 use gabion_node::limits::FORMER_PEER_NS;
@@ -46,14 +46,13 @@ pub(super) fn former_peers<M: Mem>(lead: &Zone<M>) -> Vec<FormerPeer> {
 
 /// The peer sources that the settings name.
 pub(super) fn peers(settings: &Settings, bind: SocketAddr, remembered: PeerSet) -> Peers {
+    let discovery = &settings.member.discovery;
+    let kubernetes = settings.kubernetes.clone();
     Peers {
-        listed: settings.listed_peers(),
-        dns: settings.dns.clone(),
-        file: settings.peers_file.clone(),
-        other: settings.kubernetes.wanted().map(|(watched, place, max)| {
-            let pods = KubernetesPeers::new(watched, place, bind, settings.self_addr);
-            Box::new(pods.capacity(max)) as _
-        }),
+        listed: discovery.listed.clone(),
+        dns: discovery.dns.clone(),
+        file: discovery.file.clone(),
+        other: kubernetes.map(|place| Box::new(discovery.pods(place, bind)) as _),
         remembered,
         former: Vec::new(),
     }

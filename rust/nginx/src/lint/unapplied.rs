@@ -119,7 +119,8 @@ pub(super) fn unapplied_rules(
     // A rule of the rules file is *foreign* if nothing here applies any rule of its domain. Such a
     // rule gets no warning with gossip, since a shared policy can have domains for other members.
     // It also gets none if the whole file is unused, which has its own warning.
-    let spares_domains = settings.bind.is_some() || super::unused_rules_file(settings).is_some();
+    let spares_domains =
+        settings.gossip_bind().is_some() || super::unused_rules_file(settings).is_some();
     let mut warnings = Vec::new();
     for (rule, is_named) in unapplied {
         let is_foreign = of_file.contains(&rule.name) && !applied_domains.contains(&rule.domain);

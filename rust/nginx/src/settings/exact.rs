@@ -1,4 +1,4 @@
-//! `gabion_exact_timeout`, and which rules ask their keys' owners.
+//! Which rules ask their keys' owners.
 //!
 //! Under `pace: exact`, one member owns each key and grants its quota. A worker asks owners through
 //! the *leader*, the one worker that runs the gossip thread (the *driver*), and waits for the
@@ -21,16 +21,12 @@ use gabion_rule::RuleTable;
 use gabion_table::in_flight::SlotTable;
 
 use super::Settings;
-use super::values::duration;
-use crate::error::ConfError;
 use crate::exact::Collect;
-
-pub(super) const DIRECTIVE: &str = "gabion_exact_timeout";
 
 /// The settings of `pace: exact`, and of the slots that use its protocol.
 #[derive(Debug, Default)]
 pub(crate) struct Exact {
-    /// The `min` and `max` of the directive.
+    /// The `min` and `max` of `gabion_exact_timeout`.
     pub(crate) timeout: Timeout,
     /// The hashes by which gossip knows the counters of the rules whose owners are asked. Rules
     /// with a queue are among them.
@@ -56,38 +52,6 @@ impl Exact {
     pub(crate) fn is_asking(&self) -> bool {
         !self.names.is_empty() || self.shares_slots
     }
-
-    /// Parses `[min=TIME] [max=TIME]`.
-    pub(super) fn set_timeout(&mut self, args: &[&str]) -> Result<(), ConfError> {
-        let mut min = None;
-        let mut max = None;
-        for &word in args {
-            let (bound, text) = match word.split_once('=') {
-                Some(("min", text)) if min.is_none() => (&mut min, text),
-                Some(("max", text)) if max.is_none() => (&mut max, text),
-                _ => {
-                    return Err(ConfError::new(
-                        DIRECTIVE,
-                        word,
-                        "write min=TIME, max=TIME or both",
-                    ));
-                }
-            };
-            let ns = duration(DIRECTIVE, text, 1_000_000..=Timeout::LONGEST_NS);
-            *bound =
-                Some(ns.map_err(|_| {
-                    ConfError::new(DIRECTIVE, word, "expected a time from 1ms to 1h")
-                })?);
-        }
-        // A `min=` above the default maximum raises that maximum.
-        let max = max.unwrap_or(self.timeout.max_ns.max(min.unwrap_or(0)));
-        if min.is_some_and(|min| min > max) {
-            let why = format!("min is above max, {}ms; raise max=", max / 1_000_000);
-            return Err(ConfError::new(DIRECTIVE, args.join(" "), why));
-        }
-        self.timeout = Timeout::new(min.unwrap_or(self.timeout.min_ns), max);
-        Ok(())
-    }
 }
 
 impl Settings {
@@ -97,10 +61,11 @@ impl Settings {
         self.exact.holds_grants = holds_grants(rules);
         let mut queues = queue_names(rules);
         // `any_holds` is true if some rule has `concurrency` or `reserve`, and so uses slots.
-        self.exact.shares_slots = (self.bind.is_some() && rules.any_holds()) || !queues.is_empty();
+        self.exact.shares_slots =
+            (self.gossip_bind().is_some() && rules.any_holds()) || !queues.is_empty();
         // Without gossip, the shared counters alone make a rule exact. The driver is needed only to
         // count the requests in flight, or to order a queue.
-        if self.bind.is_some() || self.exact.holds_grants || !queues.is_empty() {
+        if self.gossip_bind().is_some() || self.exact.holds_grants || !queues.is_empty() {
             self.exact.names = names(rules);
         }
         self.exact.names.append(&mut queues);

@@ -1,4 +1,6 @@
 //! Tests of the directives of the `http` level.
+use gabion_discovery::PeerAddress;
+
 use super::*;
 
 fn apply(settings: &mut Settings, line: &str) -> Result<(), ConfError> {
@@ -32,10 +34,12 @@ fn a_configuration_as_deployed_loads() {
     }
     settings.finish().unwrap();
     assert_eq!(settings.zones[0].bytes, 64 << 20);
-    assert_eq!(settings.cluster().tag(), 31);
-    assert_eq!(settings.error_budget_ppm, Some(10_000));
-    assert_eq!(settings.peers.len(), 2);
-    let (watched, _, most) = settings.kubernetes.wanted().unwrap();
+    assert_eq!(settings.member.gossip.cluster().tag(), 31);
+    assert_eq!(settings.member.gossip.error_budget_ppm(), Some(10_000));
+    assert_eq!(settings.member.discovery.listed.len(), 2);
+    assert!(settings.kubernetes.is_some());
+    let watched = settings.member.discovery.watched();
+    let most = settings.member.discovery.peers_max.unwrap();
     assert_eq!(watched.namespaces, ["a", "b"]);
     assert_eq!(
         (watched.services[0].to_string(), most),
@@ -64,24 +68,27 @@ fn numbers_beyond_their_range_are_refused_not_truncated() {
             "gabion_gossip_cluster 18446744073709551616",
             "is not a number",
         ),
-        ("gabion_gossip_target_err_bps 0", "from 1 to 10000"),
-        ("gabion_gossip_target_err_bps 10001", "from 1 to 10000"),
-        ("gabion_gossip_min_emit_interval 1x", "duration"),
-        ("gabion_gossip_heartbeat_interval 1ms", "not between"),
+        ("gabion_gossip_target_err_bps 0", "outside 1 to 10000"),
+        ("gabion_gossip_target_err_bps 10001", "outside 1 to 10000"),
+        ("gabion_gossip_min_emit_interval 1x", "unit"),
+        ("gabion_gossip_heartbeat_interval 1ms", "outside 10ms to"),
         ("gabion_gossip_fanout 4294967296", "from 0 to 4294967295"),
-        ("gabion_storage_max_cells 1", "from 1024 to"),
+        ("gabion_storage_max_cells 1", "outside 1024 to"),
         ("gabion_storage_max_key_bytes -1", "from 1 to"),
         ("gabion_runtime_rng_seed +5", "a whole number"),
         ("gabion_node_id_seed ", "leave it out"),
         ("gabion_peers edge", "port"),
-        ("gabion_peers 127.0.0.1:0", "not an address with a port"),
+        ("gabion_peers 127.0.0.1:0", "has port 0"),
         ("gabion_discovery_dns edge", "port"),
         ("gabion_discovery_self_addr a b", "exactly one value"),
         ("gabion_discovery_namespace_allow a A", "lower-case"),
         ("gabion_discovery_service_allow a b/c/d", "lower-case"),
         ("gabion_discovery_gossip_port 65536", "1 to 65535"),
-        ("gabion_discovery_kubernetes yes", "on or off"),
-        ("gabion_storage_peer_capacity -1", "from 0 to"),
+        (
+            "gabion_discovery_kubernetes perhaps",
+            "neither true nor false",
+        ),
+        ("gabion_storage_peer_capacity -1", "not a size"),
         ("gabion_auth_key_file /no/such/file", "No such file"),
         ("gabion_rules_file /", "a directory"),
         ("gabion_flag a b", "write gabion_flag NAME default=on"),
@@ -108,6 +115,7 @@ fn a_world_readable_key_file_gets_a_notice() {
         let mut settings = Settings::default();
         let line = format!("gabion_auth_key_file {}", file.display());
         apply(&mut settings, &line).unwrap();
+        settings.finish().unwrap();
         let open = |notice: &&String| notice.contains("everybody on this machine can read");
         assert_eq!(
             settings.notices.iter().filter(open).count(),
@@ -178,11 +186,14 @@ fn list_directives_add_up() {
     settings.finish().unwrap();
     let texts = |list: &[PeerAddress]| list.iter().map(ToString::to_string).collect::<Vec<_>>();
     assert_eq!(
-        texts(&settings.listed_peers()),
-        ["127.0.0.1:2", "a.test:1", "b.test:3"]
+        texts(&settings.member.discovery.listed),
+        ["a.test:1", "127.0.0.1:2", "b.test:3"]
     );
-    assert_eq!(texts(&settings.dns), ["c.test:4", "d.test:5", "e.test:6"]);
-    let (watched, ..) = settings.kubernetes.wanted().unwrap();
+    assert_eq!(
+        texts(&settings.member.discovery.dns),
+        ["c.test:4", "d.test:5", "e.test:6"]
+    );
+    let watched = settings.member.discovery.watched();
     assert_eq!((watched.namespaces.len(), watched.services.len()), (2, 2));
 }
 

@@ -83,29 +83,29 @@ gabion_rules_file DIR/undeclared.yaml => undeclared.yaml:3:
 gabion_admin_token_file /no/such => it cannot be read
 gabion_peers edge => port
     127.0.0.1 => write 10.0.0.7:7946
-    127.0.0.1:0 => write 10.0.0.7:7946
+    127.0.0.1:0 => has port 0
     127.0.0.1:65536 => write 10.0.0.7:7946
 gabion_peers_file a b => exactly one value
 gabion_gossip_bind nowhere => not an address with a port
     127.0.0.1:65536 => from 0 to 65535
 gabion_gossip_cluster 18446744073709551616 => is not a number
 gabion_gossip_fanout many => is expected
-gabion_gossip_target_err_bps 0 => from 1 to 10000
-    10001 => from 1 to 10000
-gabion_gossip_min_emit_interval 1x => duration
-gabion_gossip_heartbeat_interval 1ms => not between
-gabion_gossip_packets_per_second 1 => from 10 to
+gabion_gossip_target_err_bps 0 => outside 1 to 10000
+    10001 => outside 1 to 10000
+gabion_gossip_min_emit_interval 1x => unit
+gabion_gossip_heartbeat_interval 1ms => outside 10ms to
+gabion_gossip_packets_per_second 1 => outside 10 to
 gabion_auth_key_file /no/such => No such file
     DIR/misspelt.yaml => "gabion_auth_key_file"
 gabion_key_secret_file DIR/misspelt.yaml => 32 hexadecimal digits
 gabion_discovery_dns edge => port
 gabion_discovery_self_addr edge => not an address with a port
-gabion_discovery_kubernetes yes => on or off
+gabion_discovery_kubernetes perhaps => neither true nor false
 gabion_discovery_namespace_allow Edge => lower-case
 gabion_discovery_service_allow edge_ => lower-case
 gabion_discovery_gossip_port 65536 => 1 to 65535
-gabion_storage_max_cells 1 => from 1024 to
-gabion_storage_peer_capacity x => from 0 to
+gabion_storage_max_cells 1 => outside 1024 to
+gabion_storage_peer_capacity x => not a size
 gabion_storage_max_descriptor_bytes 0 => from 1 to
 gabion_storage_max_key_bytes 5m => from 1 to
 gabion_runtime_rng_seed +5 => a whole number
@@ -115,12 +115,12 @@ gabion_events_url localhost/events => must start with http://
 gabion_events_token_file a b => exactly one value
 gabion_events_ca_file a b => exactly one value
 gabion_state_interval 1ms => 100ms
-gabion_observe_values hidden => shown or hashed
+gabion_observe_values hidden => masked, shown, hashed
 gabion_exact_timeout 50ms => write min=TIME, max=TIME
     max=1s max=2s => write min=TIME, max=TIME
-    max=0 => from 1ms to 1h
-    min=soon => from 1ms to 1h
-    min=1s max=500ms => above max, 500ms
+    max=0s => outside 1ms to 1h
+    min=soon => write a duration
+    min=1s max=500ms => min is above max
 gabion_node_id_seed '' => leave it out
 "#;
 

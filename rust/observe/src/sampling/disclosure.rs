@@ -4,7 +4,8 @@
 //! keys hashes values if this setting says so, and the module `masking` hides credentials.
 
 /// The values of `observe.values` and `gabion_observe_values`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Disclosure {
     /// Credentials are masked, except for a reader with the admin token.
     #[default]
@@ -13,19 +14,4 @@ pub enum Disclosure {
     Shown,
     /// Every value is hashed before it is stored.
     Hashed,
-}
-
-impl Disclosure {
-    /// The words of the setting.
-    pub const WORDS: [&str; 3] = ["masked", "shown", "hashed"];
-
-    /// The meaning of one of [`Disclosure::WORDS`].
-    pub fn from_word(word: &str) -> Option<Self> {
-        match word {
-            "masked" => Some(Self::Masked),
-            "shown" => Some(Self::Shown),
-            "hashed" => Some(Self::Hashed),
-            _ => None,
-        }
-    }
 }

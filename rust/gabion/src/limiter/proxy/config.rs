@@ -24,13 +24,13 @@ use gabion_rule::{Rule, RuleTable};
 
 use super::footprint::Footprint;
 use crate::cluster::{Cluster, STANDALONE};
-use crate::config::member::{StartupSettings, Storage, is_of_gossip};
-use crate::config::{self, Discovery, Gossip, RuleFiles};
+use crate::config::{
+    self, Discovery, ExactTimeout, Gossip, MemberConfig, RuleFiles, StartupSettings, is_of_gossip,
+};
 use crate::exact::Timeout;
 use crate::http_request::Needs;
 use crate::limiter::settings::{Loaded, Settings};
 use crate::runtime::{Counters, Error};
-use crate::settings::Tuning;
 
 const NO_RULES: &str = "there are no rules, so every request is admitted";
 
@@ -47,13 +47,10 @@ pub struct Config {
     pub(super) disclosure: Disclosure,
     /// Why a part of this configuration was refused, if it was. See `Config::refuse_part`.
     pub(super) refused_part: Option<String>,
-    table_bytes: u64,
-    /// The limits on gossip's memory from the section `storage`.
-    tuning: Tuning,
+    /// The settings as they are written.
+    member: MemberConfig,
     /// How long a request waits for the member that owns its key, under `pace: exact`.
     exact_timeout: Timeout,
-    /// The member's index in the cluster, which rules with `pace: strict` need.
-    ordinal: Option<u32>,
     /// Warnings for the operator, about settings that are valid but doubtful.
     pub notices: Vec<String>,
     /// The files whose changes call for a reload.
@@ -81,40 +78,25 @@ impl Config {
         map: &mut MapReader<'_, '_>,
         default_state_file: Option<StateFile>,
     ) -> Self {
-        let mut notices = Vec::new();
-        let mut watched = Vec::new();
-        let Storage {
-            table_bytes,
-            state_file,
-            tuning,
-        } = Storage::read(
-            map,
-            Path::new(""),
-            default_state_file,
-            &mut notices,
-            |_, _| {},
-        );
-        let mut ordinal = None;
-        if let Some(mut runtime) = map.map("runtime") {
-            ordinal = config::ordinal(&mut runtime);
-            runtime.finish();
+        let member: Option<MemberConfig> = map.fields();
+        if let Some(member) = &member {
+            member.check(map);
         }
-        let discovery = config::discovery(map, tuning.peers_max);
-        let timeout = Timeout::default();
+        let member = member.unwrap_or_default();
+        let base = Path::new("");
+        let observe: Observe = map.value("observe").unwrap_or_default();
         Config {
             policy: Policy::default(),
             needs: Arc::default(),
             footprint: Footprint::default(),
-            gossip: config::gossip(map, discovery, &mut notices, &mut watched),
-            state_file,
-            disclosure: disclosure(map).unwrap_or_default(),
+            gossip: member.to_gossip(),
+            state_file: member.storage.state_file(base, default_state_file.as_ref()),
+            disclosure: observe.values,
             refused_part: None,
-            table_bytes,
-            tuning,
-            exact_timeout: config::exact_timeout(map, timeout.min_ns),
-            ordinal,
-            notices,
-            watched,
+            exact_timeout: ExactTimeout::read(map, Timeout::default().min_ns),
+            notices: member.notices(base),
+            watched: Vec::from_iter(member.watched_file()),
+            member,
         }
     }
 
@@ -139,7 +121,10 @@ impl Config {
         // The policy's notices and files go before those of the settings.
         self.notices.splice(..0, notices);
         self.watched.splice(..0, watched);
-        config::check_ordinal(&policy.rules, self.ordinal, map);
+        // Settings with an error are incomplete, and may well name an ordinal.
+        if problems.is_empty() {
+            self.member.check_ordinal(&policy.rules, map);
+        }
         // The *error budget* is the share of a limit, in parts per million, that gossip may hold
         // back. The member's budget is the default for each rule that sets none.
         if let Some(ppm) = self
@@ -187,8 +172,8 @@ impl Config {
 
     fn settings(&self) -> Settings {
         Settings {
-            memory: usize::try_from(self.table_bytes).unwrap_or(usize::MAX),
-            ordinal: self.ordinal,
+            memory: usize::try_from(self.member.storage.table_bytes).unwrap_or(usize::MAX),
+            ordinal: self.member.runtime.member_place,
             exact_timeout: self.exact_timeout,
             ..Settings::default()
         }
@@ -250,7 +235,8 @@ impl Config {
             (_, None) if self.state_file.is_some() => Some(Cluster::new(STANDALONE)),
             _ => None,
         };
-        if let (Some(cluster), Some(cells)) = (&mut settings.cluster, self.tuning.max_cells) {
+        if let (Some(cluster), Some(cells)) = (&mut settings.cluster, self.member.storage.max_cells)
+        {
             cluster.tunables.max_cells = cells;
         }
         // There is no default domain, since each of a proxy's requests names its own.
@@ -310,14 +296,11 @@ impl Config {
     }
 }
 
-/// Reads `observe.values`.
-fn disclosure(map: &mut MapReader<'_, '_>) -> Option<Disclosure> {
-    let mut observe = map.map("observe")?;
-    let disclosure = observe
-        .word("values", &Disclosure::WORDS)
-        .and_then(Disclosure::from_word);
-    observe.finish();
-    disclosure
+/// The section `observe`.
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+struct Observe {
+    values: Disclosure,
 }
 
 /// The attributes that each domain reads. Invalid rules are left for `Config::check` to report.
