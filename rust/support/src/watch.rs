@@ -7,7 +7,7 @@
 //! The thread that reloads a configuration sleeps for `Watch::pause` and then calls
 //! `Watch::is_due`. If that returns true, it calls `Watch::mark_loaded` and reads the files.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::Metadata;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -25,8 +25,28 @@ const QUIET_POLLS: u32 = 40;
 /// Extra polls to wait for a file that was emptied or removed, in case it is being rewritten.
 pub const EMPTY_POLLS: u32 = 8;
 
-/// A path and its metadata fingerprint, which is `None` if `stat` fails.
-type Fingerprint = (PathBuf, Option<[u64; 6]>);
+/// What one poll has found at a path.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Polled {
+    path: PathBuf,
+    /// `None` if `stat` fails.
+    fingerprint: Option<[u64; 6]>,
+}
+
+impl Polled {
+    fn new(path: PathBuf, metadata: Option<&Metadata>) -> Self {
+        Self {
+            path,
+            fingerprint: metadata.map(fingerprint),
+        }
+    }
+
+    fn has_content(&self) -> bool {
+        self.fingerprint
+            .is_some_and(|fingerprint| fingerprint[SIZE] > 0)
+    }
+}
+
 /// The position of the file's size in a [`fingerprint`].
 const SIZE: usize = 2;
 
@@ -34,8 +54,8 @@ const SIZE: usize = 2;
 #[derive(Debug)]
 pub struct Watch {
     paths: Vec<PathBuf>,
-    loaded: Vec<Fingerprint>,
-    last: Vec<Fingerprint>,
+    loaded: Vec<Polled>,
+    last: Vec<Polled>,
     /// The polls spent waiting for an emptied or removed file to be rewritten.
     empty_polls: u32,
     /// The polls since the files last differed from the last load.
@@ -64,10 +84,14 @@ impl Watch {
             return;
         }
         let mut watch = Self::new(paths.to_vec());
-        let known: HashMap<_, _> = self.loaded.drain(..).collect();
-        for (path, fingerprint) in &mut watch.loaded {
-            if let Some(loaded) = known.get(path) {
-                *fingerprint = *loaded;
+        let known: HashMap<_, _> = self
+            .loaded
+            .drain(..)
+            .map(|file| (file.path, file.fingerprint))
+            .collect();
+        for file in &mut watch.loaded {
+            if let Some(loaded) = known.get(&file.path) {
+                file.fingerprint = *loaded;
             }
         }
         *self = watch;
@@ -103,11 +127,11 @@ impl Watch {
 
     /// Whether a file that had content at the last load is now empty or gone.
     fn has_emptied_file(&self) -> bool {
-        let loaded: HashMap<_, _> = self.loaded.iter().map(|(path, was)| (path, *was)).collect();
-        self.last.iter().any(|(path, now)| {
-            let was = loaded.get(path).copied().flatten();
-            now.is_none_or(|now| now[SIZE] == 0) && was.is_some_and(|was| was[SIZE] > 0)
-        })
+        let filled = self.loaded.iter().filter(|file| file.has_content());
+        let had_content: HashSet<_> = filled.map(|file| &file.path).collect();
+        self.last
+            .iter()
+            .any(|file| !file.has_content() && had_content.contains(&file.path))
     }
 
     /// Marks the last polled state as loaded. Call it before reading the files, so that a change
@@ -119,7 +143,7 @@ impl Watch {
         self.loaded.clone_from(&self.last);
         self.empty_polls = 0;
         let mut hash = DefaultHasher::new();
-        for (path, _) in &self.last {
+        for Polled { path, .. } in &self.last {
             path.hash(&mut hash);
             // For a directory or an unreadable file, the error is hashed instead.
             let bytes = crate::files::read(path, MAX_DOCUMENT_BYTES as u64);
@@ -129,13 +153,13 @@ impl Watch {
     }
 }
 
-fn poll(paths: &[PathBuf]) -> Vec<Fingerprint> {
-    let mut fingerprints = Vec::new();
+fn poll(paths: &[PathBuf]) -> Vec<Polled> {
+    let mut polled = Vec::new();
     for path in paths {
         // Follow symlinks, to see the file that would be read.
         let metadata = std::fs::metadata(path).ok();
         let is_directory = metadata.as_ref().is_some_and(Metadata::is_dir);
-        fingerprints.push((path.clone(), metadata.as_ref().map(fingerprint)));
+        polled.push(Polled::new(path.clone(), metadata.as_ref()));
         if !is_directory {
             continue;
         }
@@ -145,11 +169,11 @@ fn poll(paths: &[PathBuf]) -> Vec<Fingerprint> {
             files.sort();
             for file in files {
                 let metadata = std::fs::metadata(&file).ok();
-                fingerprints.push((file, metadata.as_ref().map(fingerprint)));
+                polled.push(Polled::new(file, metadata.as_ref()));
             }
         }
     }
-    fingerprints
+    polled
 }
 
 /// The metadata that changes when a file is written or replaced: its device, inode, size, and times
