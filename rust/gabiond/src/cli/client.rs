@@ -33,7 +33,7 @@ use super::rule_list::{self, Listed};
 use super::tls::TlsOptions;
 pub(super) use query::Query;
 pub(super) use token::console_link;
-use token::{Place, Token};
+use token::{Destination, Token};
 
 /// The timeout of one request.
 const TIMEOUT: Duration = Duration::from_secs(40);
@@ -423,27 +423,27 @@ impl Member {
     }
 
     /// Connects, over TLS if the URL or an option asks for it.
-    async fn connect(&self) -> std::io::Result<(Box<dyn Stream>, Place)> {
-        let (stream, place): (Box<dyn Stream>, _) = match &self.url.target {
+    async fn connect(&self) -> std::io::Result<(Box<dyn Stream>, Destination)> {
+        let (stream, destination): (Box<dyn Stream>, _) = match &self.url.target {
             Target::Tcp(address) => {
                 let stream = tokio::net::TcpStream::connect(address).await?;
-                let place = Place::of(stream.local_addr()?.ip(), stream.peer_addr()?.ip());
-                (Box::new(stream), place)
+                let destination = Destination::of(stream.local_addr()?.ip(), stream.peer_addr()?.ip());
+                (Box::new(stream), destination)
             }
             Target::Unix(socket) => {
                 let stream = tokio::net::UnixStream::connect(socket).await?;
-                (Box::new(stream), Place::ThisMachine)
+                (Box::new(stream), Destination::ThisMachine)
             }
         };
         if !self.url.https && self.tls == TlsOptions::default() {
-            return Ok((stream, place));
+            return Ok((stream, destination));
         }
         let host = self.host();
         let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
         let tls = self.tls.connector(name.trim_matches(['[', ']']));
         let (connector, name) = tls.map_err(tls_error)?;
         let stream = connector.connect(name, stream).await;
-        Ok((Box::new(stream.map_err(tls_error)?), place))
+        Ok((Box::new(stream.map_err(tls_error)?), destination))
     }
 
     async fn send(
@@ -451,13 +451,13 @@ impl Member {
         mut request: Builder,
         token: Option<&Token>,
     ) -> Result<Response<String>, ClientError> {
-        let (stream, place) = self.connect().await.map_err(|error| ClientError::Connect {
+        let (stream, destination) = self.connect().await.map_err(|error| ClientError::Connect {
             target: self.url.target.clone(),
             error,
         })?;
         // Only the connection shows where a host name has led.
         request = match (
-            token.and_then(|token| token.for_member_at(place)),
+            token.and_then(|token| token.for_member_at(destination)),
             &self.url.login,
         ) {
             // The proxy's login occupies `Authorization`.

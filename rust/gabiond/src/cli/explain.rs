@@ -3,10 +3,6 @@
 //! The explanation is JSON, which comes from a running member's `/explain`, or from a member that
 //! is started in this process on a configuration file. The rest of this module renders that JSON as
 //! text.
-//!
-//! An explanation also has each rule's *over-admission bound*: how many hits the cluster may admit
-//! beyond the limit, because members learn of each other's hits late. An *exact* rule avoids that
-//! by asking the key's *owner*, the one member that decides the key.
 
 mod unmatched;
 

@@ -1,12 +1,8 @@
 //! `gabiond ban` and `gabiond exempt`: manual bans and exemptions, and their listings.
 //!
-//! The two commands take the same arguments, and a `Kind` holds what differs. The subject is either
-//! a *client*, which is an address or a network under all rules, or one key of one rule. The member
-//! that is called spreads the command to the cluster.
-//!
-//! A ban denies all of the subject's requests for a time, and an exemption frees them from limits.
-//! This module only builds the admin API's query, asks for a confirmation if the member wants one,
-//! and formats the reply.
+//! The subject is either an address or a network under all rules, or one key of one rule. This
+//! module builds the admin API's query, asks for a confirmation if the member wants one, and
+//! formats the reply. The member that is called spreads the command to the cluster.
 
 use std::fmt::Write as _;
 

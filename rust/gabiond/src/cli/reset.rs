@@ -1,8 +1,6 @@
 //! `gabiond reset`: clears the counters of a limiter or of one key, and lifts their bans.
 //!
-//! A *limiter* is a rule's set of counters, which has the rule's name unless the rule names
-//! another. The command goes to the admin API of one running member, which spreads it to the
-//! cluster.
+//! The command goes to the admin API of one running member, which spreads it to the cluster.
 
 use std::fmt::Write as _;
 

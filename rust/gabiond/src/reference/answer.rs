@@ -1,22 +1,12 @@
-//! Turns a native response into the reference service's, and counts it in that service's terms.
+//! Turns a native response into that of envoyproxy/ratelimit, and counts it in that service's
+//! terms.
 //!
-//! The reference service is envoyproxy/ratelimit, whose configuration gabiond can serve. The
-//! pipeline has already given the verdict. This module changes what is reported: each descriptor's
-//! status, the headers and the metadata.
+//! The pipeline has already given the verdict. This module changes what is reported: each
+//! descriptor's status, the headers and the metadata.
 //!
-//! That service's rules form a tree, in which each *level* matches one entry of a descriptor. Its
-//! statistics are named after the path, as `domain.key_value.key`, where each part is a level's
-//! *composite key*. Most names follow from the configuration, and are looked up once. A name that
-//! includes values from the request is *dynamic*, and the number of those is bounded.
-//!
-//! The engine calls `Reference::adapt` after it has built the native response. A *limit override*
-//! is a limit that a descriptor states for itself. In that service's *shadow mode* a limit is
-//! counted but not enforced, and in its *quota mode* one exceeded limit does not by itself deny the
-//! request.
-//!
-//! `Entry` holds a rule's options in that service's terms, such as `shadow` and `detailed`. A
-//! `Process` is present only if gabiond also runs on that service's environment variables. Without
-//! one, gabiond merely serves the rule files, and changes less of the response.
+//! That service's rules form a tree, and its statistics are named after a rule's path in the tree,
+//! as `domain.key_value.key`. Most names follow from the configuration, and are looked up once. A
+//! name can also include values from the request, and the number of such names is bounded.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -49,6 +39,8 @@ pub(crate) struct Active<'p> {
     pub(crate) rules: &'p RuleTable,
     /// The precomputed response fields of each rule and unit of limit overrides.
     pub(crate) shown: &'p [Shown],
+    /// `None` if gabiond only serves that service's rule files, without its environment variables.
+    /// Less of the response is then changed.
     pub(crate) process: Option<&'static Process>,
 }
 

@@ -13,7 +13,14 @@ use super::limits::RESIDENT_CLIENTS;
 use super::show::Time;
 use super::spool::{Spool, partition};
 
-/// The totals of one client, which is one counter of a rule.
+/// Identifies a client, which is one counter of a rule.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct ClientId {
+    pub(super) rule: RuleIdx,
+    pub(super) key: Key,
+}
+
+/// The totals of one client.
 #[derive(Default, Serialize)]
 pub(super) struct Client {
     /// The values of its key. Empty until it is denied.
@@ -58,7 +65,7 @@ impl Client {
 #[derive(Default)]
 pub(super) struct Clients {
     /// The totals in memory, since the last spill.
-    resident: HashMap<(RuleIdx, Key), Client>,
+    resident: HashMap<ClientId, Client>,
     /// Empty until memory first fills up. A record has the ten numbers that `spill` lists.
     spools: Vec<Spool<10>>,
 }
@@ -67,7 +74,7 @@ impl Clients {
     /// `name` is called at a client's first denial.
     pub(super) fn add(
         &mut self,
-        id: (RuleIdx, Key),
+        id: ClientId,
         request: &Client,
         name: impl FnOnce() -> String,
     ) -> Result<(), String> {
@@ -83,7 +90,7 @@ impl Clients {
         if self.spools.is_empty() {
             self.spools = Spool::partitions()?;
         }
-        for ((rule, key), client) in self.resident.drain() {
+        for (ClientId { rule, key }, client) in self.resident.drain() {
             let numbers = [
                 rule.into(),
                 key.a,
@@ -108,7 +115,7 @@ impl Clients {
             self.spill()?;
         }
         let mut resident = self.resident;
-        for ((rule, _), client) in resident.drain() {
+        for (ClientId { rule, .. }, client) in resident.drain() {
             take(rule, client);
         }
         for mut spool in self.spools {
@@ -125,12 +132,13 @@ impl Clients {
                         limit,
                     };
                     let rule = RuleIdx::try_from(rule).map_err(|error| error.to_string())?;
-                    let client = resident.entry((rule, Key::new(a, b))).or_default();
+                    let key = Key::new(a, b);
+let client = resident.entry(ClientId { rule, key }).or_default();
                     client.add(&part, || String::from_utf8_lossy(name).into_owned());
                     Ok(())
                 },
             )?;
-            for ((rule, _), client) in resident.drain() {
+            for (ClientId { rule, .. }, client) in resident.drain() {
                 take(rule, client);
             }
         }

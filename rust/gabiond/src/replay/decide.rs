@@ -1,18 +1,8 @@
 //! The core of `gabiond replay`: decides each logged request through the same pipeline as a live
-//! one, and adds the results to the report.
-//!
-//! The pipeline first selects a *check* for each counter that the request must pass, and then
-//! yields a *finding*, or verdict, for each check.
-//!
-//! A second table counts every request without a limit. Its readings are the clients' demand: the
-//! limit or burst that would have admitted them.
+//! request, and adds the results to the report.
 //!
 //! A log line has both a request and its response, so it is decided in two steps: first without its
-//! `status`, as a live request is, and then with it, for the rules that charge by status. A
-//! *record* is a request's attributes, packed in the order of `Policy::attributes`.
-//!
-//! `Policy::written` has the rules as they were configured. A replay has the rules of only one
-//! domain.
+//! `status`, as a live request is, and then with it, for the rules that charge by status.
 
 use gabion::specs::TableSpecs;
 use gabion_admit::{GcraPlan, Plan};
@@ -26,7 +16,7 @@ use gabion_table::limits::OPEN_LIMIT;
 use gabion_table::{Charge, RawMem, SubSpec};
 use smallvec::SmallVec;
 
-use super::clients::{Client, Clients};
+use super::clients::{Client, ClientId, Clients};
 use super::limits::SECOND_NS;
 use super::log::{Input, unpack};
 use super::policy::Policy;
@@ -145,7 +135,8 @@ pub(super) struct Decider<'p> {
     batch: Batch,
     /// The counters that decide.
     table: GrowingTable,
-    /// The same counters without limits.
+    /// The same counters without limits. They count every request, so their readings are the limit
+    /// or burst that would have admitted a client.
     demand: GrowingTable,
     clients: Clients,
     report: Report,
@@ -263,7 +254,7 @@ impl<'p> Decider<'p> {
                 client.last_denial = now;
             }
             client.bans = u64::from(is_real && check.ban == BanState::Began);
-            self.clients.add((check.rule, check.key), &client, || {
+            self.clients.add(ClientId { rule: check.rule, key: check.key }, &client, || {
                 client_name(policy, check, request)
             })?;
         }

@@ -29,7 +29,7 @@ mod text;
 
 use balancers::Balancers;
 use decide::Decider;
-use log::{Attributes, Logs, is_built_in};
+use log::{Attributes, Binding, Logs, is_built_in};
 use policy::{OneRule, Policy};
 use progress::Progress;
 use report::Report;
@@ -78,7 +78,7 @@ pub(crate) struct Replay {
     log_format: Option<String>,
     /// Read an attribute, or the time, from this variable or JSON key.
     #[arg(long, value_name = "ATTRIBUTE=FIELD", value_parser = binding)]
-    bind: Vec<(String, String)>,
+    bind: Vec<Binding>,
     /// How far out of order a log's lines may be.
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = duration_ns)]
     reorder: u64,
@@ -104,11 +104,11 @@ fn percent(text: &str) -> Result<f64, &'static str> {
     percent.ok_or("write a percentage up to 100, such as 99.9%")
 }
 
-fn binding(text: &str) -> Result<(String, String), &'static str> {
+fn binding(text: &str) -> Result<Binding, &'static str> {
     let (name, field) = text
         .split_once('=')
         .ok_or("write it like user=http_x_user")?;
-    Ok((name.to_owned(), field.trim_start_matches('$').to_owned()))
+    Ok(Binding { attribute: name.to_owned(), field: field.trim_start_matches('$').to_owned() })
 }
 
 fn duration_ns(text: &str) -> Result<u64, String> {
@@ -199,7 +199,7 @@ impl Replay {
             None => rule.policy()?,
         };
         policy.bindings.clone_from(&self.bind);
-        for (name, _) in &self.bind {
+        for Binding { attribute: name, .. } in &self.bind {
             if name != "time" && !policy.attributes.contains(name) {
                 let read = policy.attributes.join(", ");
                 return Err(format!("--bind {name}: these rules read only time, {read}"));

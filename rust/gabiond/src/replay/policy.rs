@@ -1,14 +1,7 @@
 //! The rules of a replay, the attributes that they read, and what a log cannot show about them.
 //!
 //! A [`Policy`] comes from a configuration file, or from a [`OneRule`] that options such as
-//! `--rate` describe. The latter is written as YAML and parsed, so it is validated like any rule. A
-//! *raw* attribute is read from the log, while a *derived* one is computed from others by the
-//! policy.
-//!
-//! `gabiond replay` runs access logs through these rules, as one limiter without a cluster. The log
-//! reader packs the raw attributes of each request into a *record*, in the order of
-//! `Policy::attributes`. A log lacks some facts, such as when a request ended, so `caveats` lists
-//! for each rule where the result may differ from a live one.
+//! `--rate` describe. The latter is written as YAML and parsed, so it is validated like any rule.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -23,7 +16,7 @@ use gabion_rule::{
 };
 use serde_json::json;
 
-use super::log::{ClientFrom, is_address, is_forwarded, nginx_variable};
+use super::log::{Binding, ClientFrom, is_address, is_forwarded, nginx_variable};
 use crate::config::{Config, Variables, WARNING, lines};
 
 /// The option of `client_address` that trusts the networks in which balancers usually are.
@@ -34,17 +27,15 @@ pub(super) const PRIVATE_PROXIES: &str =
 pub(super) struct Policy {
     /// The rules as they are replayed, compiled for matching. See `Policy::new`.
     pub(super) table: RuleTable,
-    /// The raw attributes that the rules read. `status` is the last, if it is read.
+    /// The attributes that the rules read from the log, in the order in which a record has them.
+    /// `status` is the last, if it is read.
     pub(super) attributes: Vec<String>,
-    /// The names in each *descriptor*, a list of names and values that a proxy would send. A rule
-    /// without `match: request` matches such a list, which the replay builds from each record. A
-    /// rule with it reads the attributes directly.
+    /// The names in each descriptor that a proxy would send. The replay builds such descriptors for
+    /// the rules without `match: request`.
     pub(super) descriptors: Vec<Vec<Vec<u8>>>,
-    /// The warnings about the configuration and its lookups, which are lists such as customers and
-    /// their plans.
+    /// The warnings about the configuration and its lookups.
     pub(super) warnings: Vec<String>,
-    /// The `--bind` options: each is an attribute, and the log's field from which it is read.
-    pub(super) bindings: Vec<(String, String)>,
+    pub(super) bindings: Vec<Binding>,
     /// The rules as they were configured.
     pub(super) written: Vec<Rule>,
     /// Hashes keys under a constant secret, since no other member sees them.
@@ -56,8 +47,7 @@ pub(super) struct Policy {
 pub(super) struct OneRule<'o> {
     /// The attributes of `--key`.
     pub(super) keys: &'o [String],
-    /// As `Policy::bindings`.
-    pub(super) bindings: &'o [(String, String)],
+    pub(super) bindings: &'o [Binding],
     /// Whether the log's fields are named for nginx's variables, so that a suggested configuration
     /// can use those names.
     pub(super) has_nginx_names: bool,
@@ -114,11 +104,11 @@ impl OneRule<'_> {
     pub(super) fn is_behind_proxy(&self) -> bool {
         self.bindings
             .iter()
-            .any(|(name, field)| is_address(name) && is_forwarded(field))
+            .any(|binding| is_address(&binding.attribute) && is_forwarded(&binding.field))
     }
 
     fn binds_client_ip(&self) -> bool {
-        self.bindings.iter().any(|(name, _)| name == "client_ip")
+        self.bindings.iter().any(|binding| binding.attribute == "client_ip")
     }
 
     /// A policy that derives `client_ip` with these options of `client_address`, if any are given.
@@ -163,7 +153,7 @@ impl OneRule<'_> {
         let has_bound_key = self
             .bindings
             .iter()
-            .any(|(name, _)| self.keys.contains(name));
+            .any(|binding| self.keys.contains(&binding.attribute));
         let hint = if has_bound_key {
             "# Check that the key has the value that was logged. Behind a proxy, $remote_addr\n\
              # needs set_real_ip_from.\n"
@@ -247,8 +237,6 @@ impl Policy {
             attributes.push("status".to_owned());
         }
         Ok(Self {
-            // Token buckets get the same kind of keys as in a live member. This *replayed* is the
-            // rule table's word, and has nothing to do with the command.
             table,
             attributes,
             descriptors,
@@ -329,8 +317,7 @@ impl Policy {
     /// Why the result of a rule is missing or approximate. `is_present` tells which attributes the
     /// logs have.
     ///
-    /// Each input that the logs lack gets a caveat. That includes the inputs of a *price*, by which
-    /// a rule computes a request's cost, or an estimate of it, from attributes.
+    /// Each input that the logs lack gets a caveat, including the inputs of a rule's `cost`.
     pub(super) fn caveats(&self, index: RuleIdx, is_present: &[bool]) -> Vec<String> {
         let rule = &self.written[usize::from(index)];
         if rule.is_concurrency() {
@@ -403,8 +390,8 @@ impl Policy {
 
     /// The caveat for an attribute that no request had.
     fn absent(&self, name: &str) -> String {
-        match self.bindings.iter().rfind(|(bound, _)| bound == name) {
-            Some((_, field)) => {
+        match Binding::of(name, &self.bindings) {
+            Some(Binding { field, .. }) => {
                 format!("the logs have no field {field}, which --bind {name} names")
             }
             None => format!("the logs have no {name}; --bind {name}=FIELD names its field"),

@@ -2,10 +2,6 @@
 //!
 //! The report is filled as requests are decided. The span of the logs is not known in advance, so
 //! timelines start with intervals of a second, which are merged whenever there would be too many.
-//!
-//! A *replay* runs access logs through rules, to show what they would have denied. A *client* is
-//! one counter of a rule, and its *peak* is the smallest limit that would have admitted all its
-//! requests. The modules `text` and `html` render the same data.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

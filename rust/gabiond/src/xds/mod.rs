@@ -1,13 +1,10 @@
-//! Rules from an xDS management server, over state-of-the-world ADS.
-//!
-//! xDS is the protocol by which Envoy's control planes push configuration, and ADS is its
-//! aggregated gRPC stream. *State of the world* means that every response has all resources.
-//! envoyproxy/ratelimit can get its rules this way, and so can a gabiond that replaces it.
+//! Rules from an xDS management server, over state-of-the-world ADS, as envoyproxy/ratelimit gets
+//! them.
 //!
 //! The resources stand in for that service's directory of rule files, and each update is an
-//! ordinary reload: it applies whole or not at all, and keeps the counters. The client answers each
-//! update with a request that repeats its nonce. That request is an ACK if it has the new version,
-//! and a NACK if it has the old version and an error.
+//! ordinary reload: it applies completely or not at all, and keeps the counters. The client answers
+//! each update with a request that repeats its nonce. That request is an ACK if it has the new
+//! version, and a NACK if it has the old version and an error.
 //!
 //! After a failure the client reconnects with a backoff, and the active rules stay meanwhile.
 
@@ -90,11 +87,17 @@ struct Client<'s> {
     reloads: Reloads,
     /// The latest accepted version.
     version: String,
-    /// The latest update and its error, if it was rejected. The files are `None` if the update
-    /// could not be decoded.
-    rejected: Option<(Option<Files>, String)>,
+    /// The latest update, if it was rejected.
+    rejected: Option<Rejected>,
     /// Streams that have failed since the latest response.
     failures: u32,
+}
+
+/// An update that was rejected, and why.
+struct Rejected {
+    /// `None` if the update could not be decoded.
+    files: Option<Files>,
+    error: String,
 }
 
 impl Client<'_> {
@@ -158,12 +161,12 @@ impl Client<'_> {
         // If a reload has succeeded since the rejection, it may have changed the settings that
         // caused the error, so the update is tried again.
         let still_failing = self.member.reloads().last_refusal.is_some();
-        if let Some((rejected, error)) = &self.rejected
+        if let Some(rejected) = &self.rejected
             && still_failing
-            && *rejected == update
+            && rejected.files == update
         {
             tokio::time::sleep(REPEATED_NACK_DELAY).await;
-            return Err(files.err().unwrap_or_else(|| error.clone()));
+            return Err(files.err().unwrap_or_else(|| rejected.error.clone()));
         }
         let result = match files {
             Ok(files) => self.reload(files).await,
@@ -172,7 +175,7 @@ impl Client<'_> {
                 Err(error)
             }
         };
-        self.rejected = result.clone().err().map(|error| (update, error));
+        self.rejected = result.clone().err().map(|error| Rejected { files: update, error });
         result
     }
 

@@ -1,10 +1,7 @@
 //! Builds the query of an admin request, and notes whether it must stay out of the URL.
 //!
 //! A counter's key can be a credential, such as an API key, and proxies log URLs. The client
-//! therefore sends a *private* query in a header.
-//!
-//! The commands of `gabiond` that talk to a running process each build a `Query`, and pass it to
-//! that HTTP client.
+//! therefore sends such a query in a header.
 
 use gabion_admin::api::routes::Route;
 use gabion_observe::masking::has_unmasked_credential;

@@ -19,12 +19,12 @@ use super::{ClientError, Member, Target, escaped};
 
 /// Where a connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum Destination {
     ThisMachine,
     Elsewhere,
 }
 
-impl Place {
+impl Destination {
     /// A connection to one of this machine's own addresses starts from that same address.
     pub(super) fn of(local: IpAddr, peer: IpAddr) -> Self {
         if peer.to_canonical().is_loopback() || peer == local {
@@ -43,9 +43,9 @@ pub(super) enum Token {
 
 impl Token {
     /// The text to send to a member there, if any.
-    pub(super) fn for_member_at(&self, place: Place) -> Option<&str> {
-        match (self, place) {
-            (Self::Generated(_), Place::Elsewhere) => None,
+    pub(super) fn for_member_at(&self, destination: Destination) -> Option<&str> {
+        match (self, destination) {
+            (Self::Generated(_), Destination::Elsewhere) => None,
             _ => Some(self.text()),
         }
     }
@@ -146,16 +146,16 @@ mod tests {
 
     #[test]
     fn only_loopback_and_own_addresses_are_this_machine() {
-        for (local, peer, place) in [
-            ("127.0.0.1", "127.0.0.2", Place::ThisMachine),
-            ("::1", "::1", Place::ThisMachine),
-            ("::ffff:127.0.0.1", "::ffff:127.0.0.2", Place::ThisMachine),
-            ("192.0.2.1", "192.0.2.1", Place::ThisMachine),
-            ("192.0.2.1", "192.0.2.2", Place::Elsewhere),
-            ("2001:db8::1", "2001:db8::2", Place::Elsewhere),
+        for (local, peer, destination) in [
+            ("127.0.0.1", "127.0.0.2", Destination::ThisMachine),
+            ("::1", "::1", Destination::ThisMachine),
+            ("::ffff:127.0.0.1", "::ffff:127.0.0.2", Destination::ThisMachine),
+            ("192.0.2.1", "192.0.2.1", Destination::ThisMachine),
+            ("192.0.2.1", "192.0.2.2", Destination::Elsewhere),
+            ("2001:db8::1", "2001:db8::2", Destination::Elsewhere),
         ] {
-            let found = Place::of(local.parse().unwrap(), peer.parse().unwrap());
-            assert_eq!(found, place, "{peer}");
+            let found = Destination::of(local.parse().unwrap(), peer.parse().unwrap());
+            assert_eq!(found, destination, "{peer}");
         }
     }
 }

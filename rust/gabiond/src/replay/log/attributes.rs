@@ -129,12 +129,25 @@ fn each_of(fields: &str, part: Part) -> impl Iterator<Item = Candidate<'_>> {
         .map(move |field| Candidate { field, part })
 }
 
-/// The fields that may hold an attribute, best first. `bindings` are the `--bind` options, of which
-/// the last for a name wins.
-fn candidates<'n>(name: &'n str, bindings: &'n [(String, String)]) -> Vec<Candidate<'n>> {
-    let binding = bindings.iter().rfind(|(bound, _)| bound == name);
+/// One `--bind` option: an attribute, and the log's field from which it is read.
+#[derive(Clone, Debug)]
+pub(in crate::replay) struct Binding {
+    pub(in crate::replay) attribute: String,
+    pub(in crate::replay) field: String,
+}
+
+impl Binding {
+    /// The binding of an attribute. The last option wins.
+    pub(in crate::replay) fn of<'b>(attribute: &str, all: &'b [Binding]) -> Option<&'b Binding> {
+        all.iter().rfind(|binding| binding.attribute == attribute)
+    }
+}
+
+/// The fields that may hold an attribute, best first.
+fn candidates<'n>(name: &'n str, bindings: &'n [Binding]) -> Vec<Candidate<'n>> {
+    let binding = Binding::of(name, bindings);
     match (binding, kind_of(name)) {
-        (Some((_, field)), Some(kind)) => {
+        (Some(Binding { field, .. }), Some(kind)) => {
             // A bound field is read in the same way as the attribute's usual field.
             let (_, part) = kind.fields[0];
             // A client can forge all addresses of a forwarded header except the last.
@@ -144,7 +157,7 @@ fn candidates<'n>(name: &'n str, bindings: &'n [(String, String)]) -> Vec<Candid
             vec![Candidate { field, part }]
         }
         // `account=user` names an attribute, which a log may have under another name.
-        (Some((_, field)), None) => {
+        (Some(Binding { field, .. }), None) => {
             let mut all = vec![Candidate {
                 field,
                 part: Part::Whole,
@@ -169,7 +182,7 @@ fn candidates<'n>(name: &'n str, bindings: &'n [(String, String)]) -> Vec<Candid
 /// An address from a forwarded header is `$remote_addr`, which nginx's realip module sets. A field
 /// whose name looks like an nginx variable is used as it is. Anything else gets the attribute's
 /// usual variable if it has one, and otherwise the field's name.
-pub(in crate::replay) fn nginx_variable(name: &str, bindings: &[(String, String)]) -> String {
+pub(in crate::replay) fn nginx_variable(name: &str, bindings: &[Binding]) -> String {
     const PREFIXES: &str = "http_ arg_ cookie_ ssl_ remote_ request_ server_ upstream_ realip_";
     let best = candidates(name, bindings)[0];
     let field = if matches!(best.part, Part::LastHop) {
@@ -219,7 +232,7 @@ impl Source {
 }
 
 impl Attributes {
-    pub(in crate::replay) fn new(names: &[String], bindings: &[(String, String)]) -> Self {
+    pub(in crate::replay) fn new(names: &[String], bindings: &[Binding]) -> Self {
         let names = std::iter::once("time").chain(names.iter().map(String::as_str));
         let all = Vec::from_iter(names.map(|name| candidates(name, bindings)));
         let wanted = all.iter().flatten().map(|candidate| candidate.field);

@@ -20,7 +20,7 @@ mod wrapper;
 mod zstd;
 
 pub(super) use attributes::{
-    Attributes, is_address, is_forwarded, last_hop, nginx_variable, unpack,
+    Attributes, Binding, is_address, is_forwarded, last_hop, nginx_variable, unpack,
 };
 pub(super) use client::ClientFrom;
 pub(super) use format::is_built_in;
