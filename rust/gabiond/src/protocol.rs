@@ -1,5 +1,5 @@
 //! The protocol types, under short names. `generated/` is made from `proto/` by
-//! `tests/it/generated.rs`, so that a build needs no protobuf compiler.
+//! `tests/it/adapter/generated.rs`, so that a build needs no protobuf compiler.
 //!
 //! The protocol is Envoy's rate-limit service, version 3. A request has a domain and *descriptors*,
 //! each a list of key-value entries, and the response has a verdict for each descriptor.
