@@ -15,7 +15,7 @@ from pathlib import Path
 ROOT = Path(os.path.abspath(__file__)).parent.parent.parent
 LIST = Path(os.environ.get("GABION_MATRIX_LIST") or ROOT / "nginx-matrix" / "versions.toml")
 
-# As rust/nginx/src/flavour.rs names them.
+# As rust/nginx/src/config/flavour.rs names them.
 ABIS = ("nginx", "debian12", "openresty")
 COMPAT = "--with-compat"
 # Options that change structures which modules are built for.

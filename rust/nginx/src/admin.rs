@@ -11,6 +11,11 @@
 //! admin API: `Store`, which applies resets and flags to the zones, and `Admin`, which describes
 //! nginx's rules.
 
+pub(crate) mod explain;
+pub(crate) mod key_text;
+pub(crate) mod prometheus;
+pub(crate) mod report;
+
 use std::cell::Cell;
 use std::future::Future;
 use std::pin::Pin;
@@ -30,18 +35,19 @@ use gabion_rule::{KeyHasher, Order, RuleIdx};
 use gabion_table::{Mem, RawMem};
 use serde_json::{Value, json};
 
-use crate::catalog::{Bound, Catalog};
-use crate::events::EVENTS;
-use crate::mailbox::{Mailbox, Ticket};
-use crate::report::{Member, View};
-use crate::settings::Settings;
-use crate::shared::Shared;
-use crate::zone::Zone;
-use crate::{explain, orders, prometheus, survey};
+use crate::admin::report::{Member, View};
+use crate::config::catalog::{Bound, Catalog};
+use crate::config::settings::Settings;
+use crate::leader::mailbox::{Mailbox, Ticket};
+use crate::leader::survey;
+use crate::memory::commands as orders;
+use crate::memory::events::EVENTS;
+use crate::memory::shared::Shared;
+use crate::memory::zone::Zone;
 
 /// One configuration, for use on any thread of a worker.
 #[derive(Clone)]
-pub struct Site {
+pub(crate) struct Site {
     /// The settings.
     pub settings: Arc<Settings>,
     /// The rules.
@@ -86,7 +92,7 @@ pub(crate) fn has_secret_key(bound: &Bound) -> bool {
 
 impl Site {
     /// A view of its current state.
-    pub fn view(&self) -> View<'_, RawMem> {
+    pub(crate) fn view(&self) -> View<'_, RawMem> {
         View {
             settings: &self.settings,
             catalog: &self.catalog,
@@ -110,7 +116,7 @@ impl Site {
     }
 
     /// Answers a request that changes nothing.
-    pub fn read(&self, request: &Request) -> Response {
+    pub(crate) fn read(&self, request: &Request) -> Response {
         admin::read(&self.member(&self.view()), request)
     }
 
@@ -129,7 +135,7 @@ impl Site {
     ///
     /// The ticket identifies the request's slot in the mailbox. It stays `None` while all slots are
     /// taken, so the next call tries to send again.
-    pub fn write(&self, request: &Request, ticket: &Cell<Option<Ticket>>) -> Poll<Response> {
+    pub(crate) fn write(&self, request: &Request, ticket: &Cell<Option<Ticket>>) -> Poll<Response> {
         let Some(mailbox) = self.mailbox() else {
             // A write waits only for a driver, so without one the first poll completes it.
             return poll(&mut self.execute(request.clone(), None));
@@ -175,7 +181,7 @@ impl Site {
 
     /// A function for the driver's worker to call regularly. It carries out the writes and surveys
     /// that workers have queued, and returns whether any is unfinished.
-    pub fn executor(&self) -> impl FnMut(Option<&Arc<DriverHandle>>) -> bool + '_ {
+    pub(crate) fn executor(&self) -> impl FnMut(Option<&Arc<DriverHandle>>) -> bool + '_ {
         let mut running: Vec<(Ticket, Work<'_, Option<String>>)> = Vec::new();
         let mut known = Weak::new();
         move |driver| {
@@ -189,7 +195,7 @@ impl Site {
                 self.respond_through(driver);
                 // The timeline has the totals behind the console's chart. The driver wakes
                 // regularly anyway, so it takes the timeline's readings.
-                if let Some(events) = crate::events::get() {
+                if let Some(events) = crate::memory::events::get() {
                     driver.set_ticker(Box::new(|| events.history().timeline.tick()));
                 }
                 // These are the rules whose updates may wait longer under heavy load.
@@ -239,7 +245,7 @@ impl Store for Site {
     }
 
     fn events(&self) -> Option<&Events> {
-        crate::events::get()
+        crate::memory::events::get()
     }
 
     fn apply(&self, update: Order) {

@@ -37,7 +37,6 @@ pub const BODY_TYPE_DEFAULT: &str = "text/plain";
 /// Bytes of one request value that are logged.
 pub const LOGGED_VALUE_BYTES_MAX: usize = 256;
 /// Bytes of a log line's text. nginx cuts lines at 2,048, and its prefix and `event=` must fit too.
-#[cfg_attr(not(feature = "ngx-module"), allow(dead_code))]
 pub(crate) const LOGGED_TEXT_BYTES_MAX: usize = 1_900;
 /// Copies of the statistics, of which each worker uses one, so that workers do not share cache
 /// lines.

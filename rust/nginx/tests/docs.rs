@@ -6,9 +6,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use gabion_admit::headers::Families;
-use gabion_nginx::level::{self, Level};
+use gabion_nginx::config::level::{self, Level};
+use gabion_nginx::config::settings::{self, Settings};
 use gabion_nginx::limits;
-use gabion_nginx::settings::{self, Settings};
 use gabion_rule::Place;
 
 const DIRECTIVES: &str = "reference/directives.md";
@@ -259,7 +259,7 @@ fn the_defaults_of_the_reference_are_those_of_the_code() {
 #[test]
 fn every_rule_setting_is_documented() {
     let words = section(DIRECTIVES, "`gabion_limit_rule`");
-    for setting in gabion_nginx::words::SETTINGS {
+    for setting in gabion_nginx::config::words::SETTINGS {
         let written =
             words.contains(&format!("`{setting}`")) || words.contains(&format!("`{setting}="));
         assert!(written, "{setting} is missing in: {words}");

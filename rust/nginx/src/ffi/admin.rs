@@ -22,7 +22,7 @@ use super::parser::Conf;
 use super::request::Request;
 use super::subject::Subject as _;
 use super::{background, caught, code, log};
-use crate::error::ConfError;
+use crate::config::error::ConfError;
 
 /// How often a request checks for its result.
 const POLL_MS: u64 = 10;

@@ -1,17 +1,17 @@
 //! Bodies of rejections: compiled with the configuration, rendered in the request's pool.
 //!
-//! `gabion_reject_body` is a template whose variables can hold a client's text. `crate::body`
-//! splits it into literals and single variables, and chooses an escaping for each from the content
-//! type. Each part is compiled separately, so that `render` can escape the variables and leave the
-//! literals alone. `ffi::respond` calls `render` when it rejects a request.
+//! `gabion_reject_body` is a template whose variables can hold a client's text.
+//! `crate::config::body` splits it into literals and single variables, and chooses an escaping for
+//! each from the content type. Each part is compiled separately, so that `render` can escape the
+//! variables and leave the literals alone. `ffi::respond` calls `render` when it rejects a request.
 
 use super::log;
 use super::parser::Conf;
 use super::request::Request;
 use super::subject::Subject as _;
 use super::text::Text;
-use crate::body::{Escape, Format, parts};
-use crate::error::ConfError;
+use crate::config::body::{Escape, Format, parts};
+use crate::config::error::ConfError;
 use crate::limits::BODY_TYPE_DEFAULT;
 
 /// A custom response to a rejected request.

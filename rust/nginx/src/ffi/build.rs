@@ -30,25 +30,25 @@ use super::cycle::Cycle;
 use super::parser::Conf;
 use super::text::Text;
 use super::{lint, log, lookups, order, resolve, shm};
-use crate::addresses::Addresses;
-use crate::catalog::{Bound, Catalog, REMOTE_ADDRESS};
-use crate::cost::is_upstream_header;
-use crate::error::ConfError;
-use crate::evaluate::Scratch;
-use crate::gossip::shared_hasher;
-use crate::limits::{SLOT_BYTES_MIN, SLOT_ZONE_FRACTION};
-use crate::lint::bypass::never_reached;
-use crate::lint::neighbours::Neighbours;
-use crate::lint::timing::Inputs;
-use crate::lint::{
+use crate::config::addresses::Addresses;
+use crate::config::catalog::{Bound, Catalog, REMOTE_ADDRESS};
+use crate::config::cost::is_upstream_header;
+use crate::config::error::ConfError;
+use crate::config::lint::bypass::never_reached;
+use crate::config::lint::neighbours::Neighbours;
+use crate::config::lint::timing::Inputs;
+use crate::config::lint::{
     http3, misplaced_limits, missed_prefixes, shared_bans, unshareable_keys, unused_rules_file,
 };
-use crate::newer_limits::Enforced;
-use crate::reported::CostInputs;
-use crate::retention::Retention;
-use crate::settings::Settings;
-use crate::slots;
-use crate::stock::Family;
+use crate::config::settings::Settings;
+use crate::config::stock::Family;
+use crate::leader::gossip::shared_hasher;
+use crate::limits::{SLOT_BYTES_MIN, SLOT_ZONE_FRACTION};
+use crate::memory::slots;
+use crate::reload::newer_limits::Enforced;
+use crate::reload::retention::Retention;
+use crate::request::evaluate::Scratch;
+use crate::request::reported::CostInputs;
 
 const DIRECTIVE: &str = "gabion_limit_rule";
 /// Shows whether an upstream has received a request, which matters for settling its reservation.
@@ -469,7 +469,7 @@ fn prepare_exact(settings: &mut Settings, catalog: &Catalog) -> Result<(), ConfE
     if !settings.exact.is_asking() {
         return Ok(());
     }
-    crate::exact::listen().map_err(|error| {
+    crate::leader::exact::listen().map_err(|error| {
         let why =
             format!("exact rules and shared slots need a Unix socket between the workers: {error}");
         ConfError::new("gabion_limit_rule", "pace=exact", why)

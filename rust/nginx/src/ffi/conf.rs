@@ -29,22 +29,22 @@ use super::parser::Conf;
 use super::status;
 use super::text::Text;
 use crate::admin::Site;
-use crate::after_access::{self, AfterAccess};
-use crate::catalog::{Catalog, ZonePlan};
-use crate::error::ConfError;
-use crate::evaluate::{self, Cap, Origins, Scratch};
-use crate::level::{self, Level};
-use crate::limit_req::Bucket;
-use crate::lint::neighbours::Neighbours;
-use crate::lint::outline::Directive;
-use crate::lint::timing::Inputs;
-use crate::newer_limits::{Enforced, LevelId};
-use crate::retention::Retention;
-use crate::settings::Settings;
-use crate::shared::Shared;
-use crate::slots::{self, SlotZone};
-use crate::stock::{self, Family};
-use crate::zone::{Kept, Zone};
+use crate::config::after_access::{self, AfterAccess};
+use crate::config::catalog::{Catalog, ZonePlan};
+use crate::config::error::ConfError;
+use crate::config::level::{self, Level};
+use crate::config::limit_req::Bucket;
+use crate::config::lint::neighbours::Neighbours;
+use crate::config::lint::outline::Directive;
+use crate::config::lint::timing::Inputs;
+use crate::config::settings::Settings;
+use crate::config::stock::{self, Family};
+use crate::memory::shared::Shared;
+use crate::memory::slots::{self, SlotZone};
+use crate::memory::zone::{Kept, Zone};
+use crate::reload::newer_limits::{Enforced, LevelId};
+use crate::reload::retention::Retention;
+use crate::request::evaluate::{self, Cap, Origins, Scratch};
 
 /// A zone in memory that workers share.
 pub(super) type SharedZone = Zone<RawMem>;
@@ -83,7 +83,7 @@ pub(super) struct Compiled {
     /// Whether that cost is a header of the upstream.
     pub(super) has_reported_cost: bool,
     /// What its cost reads that an internal redirect can change.
-    pub(super) cost_inputs: crate::reported::CostInputs,
+    pub(super) cost_inputs: crate::request::reported::CostInputs,
     /// Its `reserve=`: the hits that are held until the cost is known.
     pub(super) estimate: Option<Text>,
     /// Its `queue_fair_by=`: the value (the *tenant*) among which its queue shares its places.

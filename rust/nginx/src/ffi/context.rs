@@ -20,10 +20,10 @@ use gabion_table::in_flight::Slots;
 use super::conf::{Compiled, LocConf, Ready};
 use super::request::{Request, monotonic_ns, worker};
 use super::subject::Subject;
-use crate::answer::Answer;
-use crate::catalog::Bound;
-use crate::evaluate::{Evaluation, Evaluator, RequestContext, Stage, Variable, Warning};
-use crate::newer_limits::Source;
+use crate::config::catalog::Bound;
+use crate::reload::newer_limits::Source;
+use crate::request::answer::Answer;
+use crate::request::evaluate::{Evaluation, Evaluator, RequestContext, Stage, Variable, Warning};
 
 /// A request or session that is being decided, with its location and configuration.
 pub(super) struct Context<'r, R = Request<'r>> {

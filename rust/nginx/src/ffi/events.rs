@@ -29,7 +29,7 @@ use super::cycle::Process;
 use super::process::without_signals;
 use super::request::worker;
 use super::{log, mapping, timeline, upkeep};
-use crate::events::{self, EVENTS};
+use crate::memory::events::{self, EVENTS};
 
 /// The master kills a worker that takes much longer to obey `nginx -s stop`.
 const FLUSH_WHEN_TERMINATING: Duration = Duration::from_millis(700);

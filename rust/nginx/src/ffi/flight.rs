@@ -40,11 +40,11 @@ use super::request::monotonic_ns;
 use super::subject::Subject;
 use super::unsettled::Link;
 use super::{caught, upkeep};
-use crate::evaluate::{RequestContext as _, Stage, Variable};
 use crate::limits::EXACT_RETRY_MS;
-use crate::relay;
-use crate::reported::{Copies, Reported};
-use crate::slots::SlotZone;
+use crate::memory::slots::SlotZone;
+use crate::reload::relay;
+use crate::request::evaluate::{RequestContext as _, Stage, Variable};
+use crate::request::reported::{Copies, Reported};
 
 /// A life cycle, with its ticket at the leader. Dropping it returns its grants. Its slots are
 /// released by `Flight`, which has their memory.

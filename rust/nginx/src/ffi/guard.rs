@@ -1,7 +1,7 @@
 //! Refuses an nginx whose structures differ from those that the module was compiled against.
 //!
 //! nginx checks only a module's version and signature, which patched builds share with upstream.
-//! This file finds out which build is running, and [`crate::flavour`] compares the two.
+//! This file finds out which build is running, and [`crate::config::flavour`] compares the two.
 //!
 //! `tables::begin_block` calls `other_layout` at the start of `http` and `stream`, and refuses the
 //! configuration on a mismatch. Otherwise the module would read nginx's fields at the wrong
@@ -11,7 +11,7 @@
 use std::fs;
 
 use super::cycle::symbol;
-use crate::flavour::{Flavour, configured, mismatch, of};
+use crate::config::flavour::{Flavour, configured, mismatch, of};
 
 const BUILT_FOR: &str = env!("GABION_NGINX_BUILD");
 const CONFIGURED: &str = env!("GABION_NGINX_CONFIGURE");

@@ -21,7 +21,7 @@ use super::pool::ngx_str;
 use super::request::{Handler, Request};
 use super::subject::Subject as _;
 use super::{code, outcome};
-use crate::evaluate::{Sent, Stage};
+use crate::request::evaluate::{Sent, Stage};
 
 /// The `hash` that marks this module's headers, which is "gabi" in ASCII. nginx sends every header
 /// whose hash is not 0.

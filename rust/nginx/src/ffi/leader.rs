@@ -1,4 +1,4 @@
-//! A worker's connection to the leader, on nginx's event loop. See [`crate::exact`].
+//! A worker's connection to the leader, on nginx's event loop. See [`crate::leader::exact`].
 //!
 //! The connection is not one of nginx's `worker_connections`, so clients cannot crowd it out, and
 //! it neither keeps a worker from exiting nor is closed while the worker drains.
@@ -25,8 +25,8 @@ use super::caught;
 use super::cycle::Cycle;
 use super::event::{Connection, Direction, Event};
 use super::request::monotonic_ns;
-use crate::exact::listener;
-use crate::exact::tickets::Tickets;
+use crate::leader::exact::listener;
+use crate::leader::exact::tickets::Tickets;
 use crate::limits::{EXACT_READ_BYTES, EXACT_RETRY_MS};
 
 thread_local! {

@@ -13,8 +13,8 @@ use super::conf::Limits;
 use super::context::Context;
 use super::subject::Subject;
 use super::{code, log};
-use crate::answer::{Answer, Status};
-use crate::evaluate::{Evaluation, Stage};
+use crate::request::answer::{Answer, Status};
+use crate::request::evaluate::{Evaluation, Stage};
 
 impl<'r, R: Subject<'r>> Context<'r, R> {
     /// Takes the slots. Returns `Ok(None)` if the request may go on, and `Ok(Some(_))` if the

@@ -25,9 +25,11 @@ use super::conf::Limits;
 use super::context::Context;
 use super::subject::Subject as _;
 use super::{code, log};
-use crate::answer::{Answer, Status};
-use crate::evaluate::{Delay, Evaluation, Limited, Pass, Scratch, Stage, State, Trial, Unfinished};
-use crate::limit_req::Bucket;
+use crate::config::limit_req::Bucket;
+use crate::request::answer::{Answer, Status};
+use crate::request::evaluate::{
+    Delay, Evaluation, Limited, Pass, Scratch, Stage, State, Trial, Unfinished,
+};
 
 impl<'r> Context<'r> {
     /// Decides the request under the level's buckets, and returns the phase handler's result.

@@ -1,4 +1,4 @@
-//! Runs [`crate::lint`] on the files of the configuration that nginx is loading.
+//! Runs [`crate::config::lint`] on the files of the configuration that nginx is loading.
 //!
 //! nginx accepts many keys, conditions, costs, dry runs and placements of limits that cannot work
 //! as written. The module loads those too, and logs a warning with the file and line. A warning
@@ -14,11 +14,11 @@ use std::fs;
 
 use super::log;
 use super::parser::Conf;
-use crate::lint::dry_run::misplaced_dry_runs;
-use crate::lint::idle::limits_around_endpoints;
-use crate::lint::locations::Pattern;
-use crate::lint::mistakes::misread_templates;
-use crate::lint::outline::{self, Directive};
+use crate::config::lint::dry_run::misplaced_dry_runs;
+use crate::config::lint::idle::limits_around_endpoints;
+use crate::config::lint::locations::Pattern;
+use crate::config::lint::mistakes::misread_templates;
+use crate::config::lint::outline::{self, Directive};
 
 /// The files that an `include` names, as nginx finds them.
 fn expand(pattern: String) -> Vec<String> {

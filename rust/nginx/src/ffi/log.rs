@@ -23,9 +23,9 @@ use tracing::span;
 use super::cycle::Cycle;
 use super::handle::{Handle, Owned};
 use super::syslog;
-use crate::health::is_routine;
-use crate::level::Severity;
-use crate::lines::Line;
+use crate::config::level::Severity;
+use crate::leader::health::is_routine;
+use crate::request::lines::Line;
 
 pub(super) const EMERG: ngx_uint_t = NGX_LOG_EMERG as ngx_uint_t;
 pub(super) const ERROR: ngx_uint_t = NGX_LOG_ERR as ngx_uint_t;

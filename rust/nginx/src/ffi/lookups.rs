@@ -45,7 +45,7 @@ pub(super) fn prepare(old: Option<&Ready>, new: Option<&Ready>) {
         // Only workers follow sources, so the master first takes the entries that they have left.
         before.handoff.restore(&old.catalog.table);
         // The customer names for usage exports must learn who has left a list.
-        let names = crate::events::get().map(|events| &**events.names());
+        let names = crate::memory::events::get().map(|events| &**events.names());
         inherit(rules, &old.catalog.table, names);
         handback = before.handback;
     }
@@ -82,7 +82,7 @@ pub(super) fn follow(ready: &Ready) {
         // it has inherited.
         handoff.restore(rules);
     }
-    let events = crate::events::EVENTS.get();
+    let events = crate::memory::events::EVENTS.get();
     let followers = match &*prepared {
         Some(prepared) if !ready.is_reload => {
             let patience = PATIENCE.saturating_sub(prepared.activated.elapsed());

@@ -14,7 +14,7 @@ use gabion_driver::Bell;
 use gabion_pipeline::idle::Idle;
 use gabion_table::RawMem;
 
-use crate::gossip::BELL;
+use crate::leader::gossip::BELL;
 
 /// Maps zeroed memory that starts at a page and is never unmapped.
 fn map(bytes: usize) -> io::Result<NonNull<u64>> {

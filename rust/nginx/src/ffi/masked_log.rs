@@ -15,7 +15,7 @@ use super::log::Log;
 use super::pool::ngx_str;
 use super::request::Request;
 use super::subject::Subject as _;
-use crate::lines::masked_request_line;
+use crate::request::lines::masked_request_line;
 
 /// Calls `write` with the log of `r`, which adds no credential to a line meanwhile.
 pub(super) fn with<'r>(r: Request<'r>, formatter: &Formatter, write: impl FnOnce(Log<'r>)) {

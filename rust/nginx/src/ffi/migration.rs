@@ -10,9 +10,9 @@
 //! hits that come while nginx retries a busy port, and would have to be undone if the reload
 //! failed.
 //!
-//! Old workers keep serving during the copy. The master then [pauses](crate::pause) them, copies
-//! again the rows that they have changed meanwhile, and *retires* the old zone. From then on, they
-//! [relay](crate::relay) every hit to the new workers.
+//! Old workers keep serving during the copy. The master then [pauses](crate::reload::pause) them,
+//! copies again the rows that they have changed meanwhile, and *retires* the old zone. From then
+//! on, they [relay](crate::reload::relay) every hit to the new workers.
 //!
 //! A zone's *plan* describes it, and has a *sub* (a `SubSpec`) for each rule in its table. A *row*
 //! is one key's entry in a table.
@@ -27,10 +27,10 @@ use gabion_table::{Fingerprints, RawMem, SubSpec, Table, carry, carry_changes};
 use super::conf::{Ready, SharedZone};
 use super::log;
 use super::shm::same_keys;
-use crate::catalog::ZonePlan;
-use crate::orders;
-use crate::pause::with_workers_paused;
-use crate::zone::Zone;
+use crate::config::catalog::ZonePlan;
+use crate::memory::commands as orders;
+use crate::memory::zone::Zone;
+use crate::reload::pause::with_workers_paused;
 
 /// Fills the new zones of the configuration that becomes active, and retires those that it drops.
 pub(super) fn migrate(old: Option<&Ready>, new: Option<&Ready>) {
@@ -225,7 +225,7 @@ impl Inherited {
             zone.note_match(0, rule, *last_s);
             // The new zone's statistics start at 0, so the totals of requests with and without the
             // rule's key are saved in memory that outlasts reloads.
-            if let Some(events) = crate::events::get() {
+            if let Some(events) = crate::memory::events::get() {
                 events.history().carry_over(counter_name(sub), counts);
             }
         }

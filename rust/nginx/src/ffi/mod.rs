@@ -67,8 +67,6 @@ mod upkeep;
 mod vars;
 mod warnings;
 
-pub use tables::{ngx_http_gabion_module, ngx_module_names, ngx_module_order, ngx_modules};
-
 const INTERNAL_ERROR: &str = "gabion failed inside; requests are admitted. Please report this";
 
 /// Runs `body`; a panic gives `otherwise`. Nothing of Rust may unwind into nginx.

@@ -48,10 +48,10 @@ use super::context::Context;
 use super::flight::resumed_stage;
 use super::phase::guarded;
 use super::subject::Subject;
-use crate::evaluate::{Evaluator, Pass, Scratch, Stage};
-use crate::limit_req::Bucket;
-use crate::newer_limits::{Enforced, LevelCap, StoredQueue};
-use crate::stock::Family;
+use crate::config::limit_req::Bucket;
+use crate::config::stock::Family;
+use crate::reload::newer_limits::{Enforced, LevelCap, StoredQueue};
+use crate::request::evaluate::{Evaluator, Pass, Scratch, Stage};
 
 /// The rules that the limits name, and those of their domain.
 pub(super) fn rules<'l>(

@@ -32,8 +32,8 @@ use super::flight::Flight;
 use super::phase::guarded;
 use super::request::Request;
 use super::subject::Subject;
-use crate::evaluate::{RequestContext as _, State, Variable};
-use crate::reported::{Answer, Reception, Upstream};
+use crate::request::evaluate::{RequestContext as _, State, Variable};
+use crate::request::reported::{Answer, Reception, Upstream};
 
 /// A status as the three digits that rules match.
 fn text(status: u16) -> ArrayString<5> {

@@ -27,7 +27,7 @@ use super::log;
 use super::pool::Pool;
 use super::request::Handler;
 use super::tables::{Module, Root};
-use crate::error::ConfError;
+use crate::config::error::ConfError;
 
 /// The start of `auth_basic`'s location configuration, which no header declares.
 #[repr(C)]
@@ -42,7 +42,7 @@ struct AuthRequest {
     /// Each element starts with a variable's index.
     assignments: *const ngx_array_t,
 }
-use crate::evaluate::Block;
+use crate::request::evaluate::Block;
 
 /// The parser as nginx passes it.
 pub(super) type Parser<'c> = Handle<'c, ngx_conf_t>;

@@ -1,11 +1,11 @@
-//! Has a worker's event loop follow the master's [pauses](crate::pause).
+//! Has a worker's event loop follow the master's [pauses](crate::reload::pause).
 
 use std::os::fd::AsRawFd as _;
 
 use super::cycle::Cycle;
 use super::event::{Connection, Direction, Event};
 use super::{caught, log, upkeep};
-use crate::pause;
+use crate::reload::pause;
 
 /// Starts to watch for pauses. A worker calls it just before it takes requests.
 pub(super) fn follow(cycle: Cycle<'_>) {

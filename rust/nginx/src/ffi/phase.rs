@@ -35,8 +35,8 @@ use super::parser::Conf;
 use super::request::Request;
 use super::subject::Subject;
 use super::{code, order, outcome};
-use crate::evaluate::{Pass, Stage};
-use crate::gossip;
+use crate::leader::gossip;
+use crate::request::evaluate::{Pass, Stage};
 
 /// Runs `body` with the request's context. A panic is reported, and the request goes on. `is_first`
 /// is set if the module has not seen the request before.

@@ -21,7 +21,7 @@ use ngx::ffi::{ngx_pool_cleanup_t, ngx_pool_t, ngx_str_t};
 use super::caught;
 use super::flight::Flight;
 use super::handle::Handle;
-use crate::evaluate::State;
+use crate::request::evaluate::State;
 
 type Cleanup = unsafe extern "C" fn(*mut c_void);
 

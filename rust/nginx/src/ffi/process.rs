@@ -29,12 +29,13 @@ use super::{
     caught, code, events, log, lookups, mapping, migration, pauses, planted, reloads, unsettled,
     upkeep,
 };
-use crate::drain::Drain;
-use crate::gossip::{Duty, Leader, Part, Say, Stop};
+use crate::config::settings::Settings;
+use crate::leader::drain::Drain;
+use crate::leader::gossip::{Duty, Leader, Part, Say, Stop};
 use crate::limits::{RELAY_BYTES, RELAY_PATIENCE_MS};
-use crate::presence::{self, Role};
-use crate::settings::Settings;
-use crate::{lock, pause, relay};
+use crate::lock;
+use crate::reload::presence::{self, Role};
+use crate::reload::{pause, relay};
 
 /// How often a leader that has finished its requests checks whether the other workers have exited.
 const LINGER: Duration = Duration::from_millis(10);
@@ -77,7 +78,7 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
         upkeep::publish_limits(old, ready);
         // A rule that has just gained a runtime flag gets the setting which the flag already has.
         for (plan, zone) in ready.into_iter().flat_map(Ready::planned_zones) {
-            crate::orders::adopt_flags(zone, &plan.order_names);
+            crate::memory::commands::adopt_flags(zone, &plan.order_names);
         }
         open_channels(ready);
         events::activated(old, ready);
@@ -103,7 +104,7 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
 /// feature, so it is logged, and nginx goes on.
 fn open_channels(ready: Option<&Ready>) {
     if let Some(ready) = ready
-        && let Err(error) = crate::state::prepare_handoff(&ready.settings)
+        && let Err(error) = crate::leader::state::prepare_handoff(&ready.settings)
     {
         let text = format!("reloads will drop peers' counts: {error}");
         log::say(log::ERROR, &text, "handoff_unavailable");
@@ -242,7 +243,7 @@ fn start(ready: &Ready) {
         return;
     }
     let has_state_file = ready.settings.state_file().is_some();
-    let state = has_state_file.then(|| crate::state::status(&parts[0].zone));
+    let state = has_state_file.then(|| crate::leader::state::status(&parts[0].zone));
     let drain = Arc::new(Drain::new(ready.mapped_zones().cloned().collect()));
     let draining = Arc::clone(&drain);
     let random = gabion_driver::random_node_id();
@@ -261,7 +262,7 @@ fn start(ready: &Ready) {
         std::thread::Builder::new()
             .name("gabion-lease".to_owned())
             .spawn(move || {
-                leader.run_with_events(
+                leader.run(
                     &site.settings,
                     &stopping,
                     &|| duty(&draining, &site.settings),

@@ -9,7 +9,7 @@
 use std::cell::{Cell, RefCell};
 use std::sync::{Arc, Weak};
 
-use crate::shared::Shared;
+use crate::memory::shared::Shared;
 
 thread_local! {
     /// The shared memory of the active configuration, in which a refused reload is counted.

@@ -31,8 +31,8 @@ use super::subject::Subject;
 use super::tables::Module;
 use super::text::Text;
 use super::{code, masked_log};
-use crate::evaluate::State;
-use crate::reported::Upstream;
+use crate::request::evaluate::State;
+use crate::request::reported::Upstream;
 
 /// A request during one callback. What lives for `'r` outlives it.
 pub(super) type Request<'r> = Handle<'r, ngx_http_request_t>;

@@ -23,13 +23,13 @@ use super::conf::{Draft, Limits, LocConf, Plan};
 use super::order;
 use super::parser::Conf;
 use super::uninherited::Uninherited;
-use crate::catalog::{Bound, Catalog};
-use crate::error::ConfError;
-use crate::evaluate::{Block, Cap};
-use crate::level::{Domain, Names};
-use crate::limit_req::Bucket;
-use crate::lint::timing::Moment;
-use crate::stock::{Family, Limit};
+use crate::config::catalog::{Bound, Catalog};
+use crate::config::error::ConfError;
+use crate::config::level::{Domain, Names};
+use crate::config::limit_req::Bucket;
+use crate::config::lint::timing::Moment;
+use crate::config::stock::{Family, Limit};
+use crate::request::evaluate::{Block, Cap};
 
 /// Inherits from the level above, and checks the names. [`finish`] completes the level.
 pub(super) fn merge(

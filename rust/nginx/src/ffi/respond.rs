@@ -20,10 +20,10 @@ use super::context::Context;
 use super::log::LineThrottle;
 use super::subject::Subject;
 use super::{code, log};
-use crate::answer::{Answer, InHeaders, Status};
-use crate::catalog::Bound;
-use crate::evaluate::{Delay, Sent};
-use crate::lines::shown_fields;
+use crate::config::catalog::Bound;
+use crate::request::answer::{Answer, InHeaders, Status};
+use crate::request::evaluate::{Delay, Sent};
+use crate::request::lines::shown_fields;
 
 /// Added to the log line of a rejection if the cluster's limit had room, but this member had used
 /// the share of it that pacing allows.

@@ -29,8 +29,8 @@ use super::conf::Limits;
 use super::context::Context;
 use super::subject::Subject;
 use super::{code, log, planted};
-use crate::answer::{Answer, InHeaders, Status};
-use crate::evaluate::{
+use crate::request::answer::{Answer, InHeaders, Status};
+use crate::request::evaluate::{
     ChargedBy, Delay, Evaluation, Evaluator, Pass, Scope, Scratch, Stage, State, Undecided,
     Unfinished,
 };

@@ -34,11 +34,11 @@ use super::parser::{Conf, out_of_memory};
 use super::pool::ngx_str;
 use super::tables::ngx_http_gabion_module;
 use super::{caught, code};
-use crate::catalog::ZonePlan;
-use crate::error::ConfError;
-use crate::shared::Shared;
-use crate::slots::{self, SlotZone};
-use crate::zone::{HEADER_WORDS, Kept, Layout, Zone, annex_bytes};
+use crate::config::catalog::ZonePlan;
+use crate::config::error::ConfError;
+use crate::memory::shared::Shared;
+use crate::memory::slots::{self, SlotZone};
+use crate::memory::zone::{HEADER_WORDS, Kept, Layout, Zone, annex_bytes};
 
 /// What a zone's callback needs.
 struct ZoneData<'c> {
@@ -271,7 +271,7 @@ fn open_counters(
         .get_or_init(|| KeyHasher::new(zone.kept().secret));
     // At a start the table is empty, so workers must wait until the state file is loaded.
     if is_first && previous.is_none() && ready.settings.state_file().is_some() {
-        crate::state::status(&zone).expect_load(Process::now().is_upgrade);
+        crate::leader::state::status(&zone).expect_load(Process::now().is_upgrade);
     }
     // Set once: nginx calls once for each configuration.
     let _ = ready.zones[index].set(zone);
@@ -371,7 +371,7 @@ fn create(
     let writer = Table::attach(region.slice(before, rest)?, &plan.subs);
     let writer = writer.map_err(|error| error.to_string())?;
     ready.empty_tables.borrow_mut().push((index, writer));
-    Ok(Zone::format_with(head, table, layout, &kept))
+    Ok(Zone::format(head, table, layout, &kept))
 }
 
 /// Whether both configurations hash keys under the same secret. Counts cannot be copied otherwise,

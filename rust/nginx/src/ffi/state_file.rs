@@ -21,9 +21,9 @@ use super::cycle::{Cycle, Process};
 use super::log;
 use super::parser::Conf;
 use super::shm::same_keys;
-use crate::error::ConfError;
-use crate::settings::shared_hasher;
-use crate::zone::Stat;
+use crate::config::error::ConfError;
+use crate::config::settings::shared_hasher;
+use crate::memory::zone::Stat;
 
 const SECRET_SETTING: &str = "gabion_key_secret_file";
 /// gabiond's package keeps `/var/lib/gabion` to its own user, so the workers could not enter that.

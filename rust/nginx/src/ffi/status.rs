@@ -12,7 +12,7 @@ use super::parser::Conf;
 use super::request::Request;
 use super::subject::Subject as _;
 use super::{caught, code};
-use crate::error::ConfError;
+use crate::config::error::ConfError;
 
 /// What the location answers with.
 #[derive(Clone, Copy, PartialEq, Eq)]

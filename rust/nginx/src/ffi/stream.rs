@@ -41,10 +41,10 @@ use super::subject::Subject;
 use super::tables::{self, CODES, Groups, commands, count, names};
 use super::text::{Form, Text};
 use super::{code, cycle, order, outcome, stream_watch, vars};
-use crate::answer::Status;
-use crate::evaluate::{Pass, Stage};
-use crate::settings;
-use crate::stock::Family;
+use crate::config::settings;
+use crate::config::stock::Family;
+use crate::request::answer::Status;
+use crate::request::evaluate::{Pass, Stage};
 
 const ANY_LEVEL: u32 = NGX_STREAM_MAIN_CONF | NGX_STREAM_SRV_CONF;
 const REJECTED: ngx_int_t = NGX_STREAM_SERVICE_UNAVAILABLE as _;

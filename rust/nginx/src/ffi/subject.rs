@@ -16,7 +16,7 @@ use super::handle::Handle;
 use super::log::Log;
 use super::pool::Pool;
 use super::text::Text;
-use crate::reported::Upstream;
+use crate::request::reported::Upstream;
 
 /// A handle that is valid during one callback. What lives for `'r` outlives the subject.
 pub(super) trait Subject<'r>: Copy + 'r {

@@ -33,9 +33,9 @@ use super::pool::{Pool, ngx_str};
 #[cfg(ngx_stream)]
 use super::stream::MODULE as STREAM_MODULE;
 use super::{build, code, guard, headers, log, phase, process, resolve, vars};
-use crate::error::ConfError;
-use crate::stock::Family;
-use crate::{after_access, level, settings};
+use crate::config::error::ConfError;
+use crate::config::stock::Family;
+use crate::config::{after_access, level, settings};
 
 const ANY_LEVEL: u32 = NGX_HTTP_MAIN_CONF | NGX_HTTP_SRV_CONF | NGX_HTTP_LOC_CONF;
 
@@ -223,7 +223,7 @@ static CONTEXT: ngx_http_module_t = ngx_http_module_t {
 };
 
 #[unsafe(no_mangle)]
-pub static mut ngx_http_gabion_module: ngx_module_t = ngx_module_t {
+pub(crate) static mut ngx_http_gabion_module: ngx_module_t = ngx_module_t {
     ctx: ptr::addr_of!(CONTEXT).cast_mut().cast(),
     commands: ptr::addr_of_mut!(COMMANDS).cast(),
     type_: NGX_HTTP_MODULE as ngx_uint_t,
@@ -280,7 +280,7 @@ static mut ROOT_MODULE: ngx_module_t = ngx_module_t {
 
 /// A list of pointers that nginx reads and nobody writes.
 #[repr(transparent)]
-pub struct List<T, const N: usize>([*const T; N]);
+pub(crate) struct List<T, const N: usize>([*const T; N]);
 // SAFETY: the pointers are never changed, and what they point to is nginx's to guard.
 unsafe impl<T, const N: usize> Sync for List<T, N> {}
 
@@ -304,15 +304,6 @@ static MODULE_NAMES: List<c_char, 4> = List([
     ptr::null(),
 ]);
 
-/// The HTTP module, as release 0.1 listed it. It stays for Rust callers. The symbol of this name
-/// that nginx reads is the longer list `MODULES`.
-pub static ngx_modules: List<ngx_module_t, 2> =
-    List([ptr::addr_of!(ngx_http_gabion_module), ptr::null()]);
-
-/// See [`ngx_modules`].
-pub static ngx_module_names: List<c_char, 2> =
-    List([c"ngx_http_gabion_module".as_ptr(), ptr::null()]);
-
 /// No order is asked for.
 #[unsafe(no_mangle)]
-pub static ngx_module_order: List<c_char, 1> = List([ptr::null()]);
+pub(crate) static ngx_module_order: List<c_char, 1> = List([ptr::null()]);

@@ -18,7 +18,7 @@ use ngx::ffi::{
 use super::code;
 use super::parser::Conf;
 use super::request::Request;
-use crate::words::template::is_in_name;
+use crate::config::words::template::is_in_name;
 
 /// A compiled template.
 #[derive(Clone)]

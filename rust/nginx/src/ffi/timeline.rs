@@ -16,8 +16,8 @@ use gabion_pipeline::stats::Tally;
 
 use super::conf::Ready;
 use super::upkeep;
-use crate::events;
-use crate::relay::Sink;
+use crate::memory::events;
+use crate::reload::relay::Sink;
 
 /// Called in the master when the configuration with this number replaces `old`. The timeline takes
 /// the last growth of the old counters, and goes on from the values of the new.

@@ -13,7 +13,7 @@
 use super::conf::{Limits, LocConf};
 use super::parser::Conf;
 use super::status;
-use crate::evaluate::Block;
+use crate::request::evaluate::Block;
 
 /// The directives that a level passes on to nested locations, but does not apply itself. The fields
 /// stand for `gabion_limit`, `gabion_domain`, `gabion_limit_req` and `gabion_limit_conn`.

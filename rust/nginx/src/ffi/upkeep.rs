@@ -2,8 +2,8 @@
 //! spec: slt-10, slt-14, que-8
 //!
 //! - It releases the slots of workers that have crashed.
-//! - It counts the hits that older workers have [relayed](crate::relay) since a reload, or sends
-//!   its own backlog of such hits.
+//! - It counts the hits that older workers have [relayed](crate::reload::relay) since a reload, or
+//!   sends its own backlog of such hits.
 //! - It has its queued requests (*waiters*) follow changes. A worker notices a reload, or a change
 //!   of its own copy of a lookup, on the timer or when it queues a request. It then asks the leader
 //!   to *recall* the waiters of all workers, which selects their rules again.
@@ -37,11 +37,11 @@ use super::handle::Owned;
 use super::leader::{Leader, with_leader};
 use super::request::worker;
 use super::{caught, list_lag, log, lookups};
-use crate::exact::Collect;
+use crate::leader::exact::Collect;
 use crate::limits::SLOT_REAP_MS;
-use crate::newer_limits::{self, Enforced, Newer, Source};
-use crate::orders;
-use crate::relay::{self, Sink};
+use crate::memory::commands as orders;
+use crate::reload::newer_limits::{self, Enforced, Newer, Source};
+use crate::reload::relay::{self, Sink};
 
 /// The versions of everything that can change a waiter's limit in this worker.
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -189,8 +189,8 @@ pub(super) fn catch_up_lists(ready: &Ready) -> bool {
 }
 
 /// What a newer configuration says about a waiter's rule; see
-/// [`crate::evaluate::RequestContext::present`]. A newer configuration's limits apply only once
-/// its workers have offered the entries that belong with them.
+/// [`crate::request::evaluate::RequestContext::present`]. A newer configuration's limits apply only
+/// once its workers have offered the entries that belong with them.
 pub(super) fn present(ready: &Ready, counter_name: u64, source: &Source<'_>) -> Option<Present> {
     let zone = ready.first_zone()?;
     let generation = zone.generation();

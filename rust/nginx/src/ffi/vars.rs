@@ -30,11 +30,11 @@ use super::pool::ngx_str;
 use super::request::Request;
 use super::subject::Subject;
 use super::{caught, code, log};
-use crate::catalog::Catalog;
-use crate::evaluate::Stage;
-use crate::network;
-use crate::stock::Family;
-use crate::words::variables;
+use crate::config::catalog::Catalog;
+use crate::config::stock::Family;
+use crate::config::words::variables;
+use crate::request::evaluate::Stage;
+use crate::request::network;
 
 /// The variables of both `http` and `stream`.
 pub(super) const SHARED_NAMES: &[&str] = &[

@@ -20,9 +20,9 @@ use super::conf::SharedZone;
 use super::context::Context;
 use super::log::{self, LineThrottle};
 use super::subject::Subject;
-use crate::catalog::Bound;
-use crate::lines::fields;
-use crate::stock::Family;
+use crate::config::catalog::Bound;
+use crate::config::stock::Family;
+use crate::request::lines::fields;
 
 static THROTTLES: [LineThrottle; Cause::ALL.len()] =
     [const { LineThrottle::new() }; Cause::ALL.len()];

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use gabion_nginx::{level, settings};
+use gabion_nginx::config::{level, settings};
 
 use crate::common::server::*;
 
