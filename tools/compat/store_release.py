@@ -4,10 +4,9 @@ Usage: store_release.py NAME GABIOND
 
 The files go to rust/gabiond/tests/stored/NAME, with one folder for each case below. A folder holds
 what an operator has on disk after a clean stop, and `answers.txt`, which says what a member must
-answer once it has opened the folder. rust/gabiond/tests/it/operate/stored.rs describes and
-checks those
-answers. They follow from the requests sent here, and are not copied from the release's replies,
-except for the keys that a flag's percentage selects.
+answer once it has opened the folder. rust/gabiond/tests/it/operate/stored.rs describes and checks
+those answers. They follow from the requests sent here, and are not copied from the release's
+replies, except for the keys that a flag's percentage selects.
 """
 
 import contextlib
