@@ -133,7 +133,7 @@ impl Site {
 
     /// Advances a write without blocking. Call it with the same `ticket` until it is ready.
     ///
-    /// The ticket identifies the request's slot in the mailbox. It stays `None` while all slots are
+    /// The ticket identifies the request's tray in the mailbox. It stays `None` while all trays are
     /// taken, so the next call tries to send again.
     pub(crate) fn write(&self, request: &Request, ticket: &Cell<Option<Ticket>>) -> Poll<Response> {
         let Some(mailbox) = self.mailbox() else {

@@ -40,7 +40,7 @@ pub const LOGGED_VALUE_BYTES_MAX: usize = 256;
 pub(crate) const LOGGED_TEXT_BYTES_MAX: usize = 1_900;
 /// Copies of the statistics, of which each worker uses one, so that workers do not share cache
 /// lines.
-pub const STAT_SLOTS: usize = 8;
+pub const STAT_SHARDS: usize = 8;
 /// Length of a tick of the lease's deadline, ms.
 pub const LEASE_TICK_MS: u64 = 10;
 /// How long a lease lasts without renewal, in ticks: 500 ms.

@@ -73,7 +73,8 @@ struct Bound {
 /// for the list of the request's headers, for a hook that reads them.
 #[inline(always)]
 unsafe fn on_stream<T>(
-    (host, bound): (Object, *const Bound),
+    host: Object,
+    bound: *const Bound,
     room: Option<&mut Room>,
     hook: impl FnOnce(&Stream, &Filter, &mut HostStream<'_>) -> T,
 ) -> Option<T> {
@@ -177,7 +178,7 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_request_headers(
 ) -> u32 {
     let mut room = Room::uninit();
     // SAFETY: as in the module's comment.
-    match unsafe { on_stream((host, stream), Some(&mut room), Stream::start) } {
+    match unsafe { on_stream(host, stream, Some(&mut room), Stream::start) } {
         // `None` means that the step has panicked, which admits the request.
         Some(Step::Pass) | None => CONTINUE,
         Some(Step::Answered) => STOP,
@@ -199,7 +200,7 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_scheduled(
 ) {
     let mut room = Room::uninit();
     // SAFETY: as in the module's comment.
-    let step = unsafe { on_stream((host, stream), Some(&mut room), Stream::wake) };
+    let step = unsafe { on_stream(host, stream, Some(&mut room), Stream::wake) };
     // SAFETY: as above.
     let host = unsafe { HostStream::new(host, None) };
     match step {
@@ -216,7 +217,7 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_response_headers(
     stream: *const Bound,
 ) -> u32 {
     // SAFETY: as in the module's comment.
-    unsafe { on_stream((host, stream), None, Stream::respond) };
+    unsafe { on_stream(host, stream, None, Stream::respond) };
     CONTINUE
 }
 
@@ -227,7 +228,7 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_response_trailers(
 ) -> u32 {
     // SAFETY: as in the module's comment.
     unsafe {
-        on_stream((host, stream), None, |stream, _, host| {
+        on_stream(host, stream, None, |stream, _, host| {
             stream.on_trailers(host)
         })
     };
@@ -240,11 +241,7 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_stream_complete(
     stream: *const Bound,
 ) {
     // SAFETY: as in the module's comment.
-    unsafe {
-        on_stream((host, stream), None, |stream, _, host| {
-            stream.complete(host)
-        })
-    };
+    unsafe { on_stream(host, stream, None, |stream, _, host| stream.complete(host)) };
 }
 
 #[unsafe(no_mangle)]

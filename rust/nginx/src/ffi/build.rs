@@ -316,11 +316,10 @@ impl Draft {
         self.warn(unused_rules_file(&self.settings));
         let settings = &mut self.settings;
         let retention = previous.map_or_else(Retention::default, |old| {
-            let catalogs = (&*old.catalog, &mut *catalog);
             let hasher = shared_hasher(settings);
             log::listening(|| {
                 old.retention
-                    .carry_over(catalogs, hasher.as_ref(), monotonic_ns())
+                    .carry_over(&old.catalog, catalog, hasher.as_ref(), monotonic_ns())
             })
         });
         if catalog.rules.is_empty() && settings.gossip_bind().is_some() {

@@ -413,7 +413,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
     /// variable of `set`.
     fn copy_inputs(&self, batch: &Batch) -> Copies {
         let mut copies = Copies::default();
-        let copy = |&slot: &usize| Some((slot, self.value(Variable::Attribute(slot))?.to_vec()));
+        let copy = |&index: &usize| Some((index, self.value(Variable::Attribute(index))?.to_vec()));
         for check in &batch.checks {
             let Some(inputs) = self.compiled(check.rule).map(|rule| &rule.cost_inputs) else {
                 continue;

@@ -83,7 +83,7 @@ impl<'r> Context<'r> {
         let limited = self.evaluator().and_then(|evaluator| {
             // A sole bucket is neither a dry run nor exact, which is what the pair says.
             let batch = &mut self.ready.scratch.borrow_mut().batch;
-            evaluator.finish_buckets(&limits.buckets, (false, None), unfinished, batch)
+            evaluator.finish_buckets(&limits.buckets, false, None, unfinished, batch)
         });
         match limited {
             Some(limited) => self.act_on_sole_bucket(stage, limits, limited),

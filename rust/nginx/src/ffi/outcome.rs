@@ -173,7 +173,7 @@ impl Context<'_> {
         for (rule, compiled) in (0..).zip(&self.ready.compiled) {
             // These are the headers that a price (a cost from the rules file) reads.
             for header in &compiled.cost_inputs.headers {
-                let value = self.value(Variable::Attribute(header.slot));
+                let value = self.value(Variable::Attribute(header.index));
                 answer
                     .headers
                     .push((*header, value.unwrap_or_default().to_vec()));

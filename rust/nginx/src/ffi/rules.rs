@@ -69,7 +69,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
     #[inline(always)]
     pub(super) fn decide(
         &self,
-        (stage, pass): (Stage, Pass),
+        stage: Stage,
+        pass: Pass,
         limits: &Limits,
         earlier: Option<&State<'r>>,
         act: Act<'r, R>,
@@ -100,10 +101,10 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             Ok(answer) => answer,
             Err(unfinished) => {
                 drop(scratch);
-                return self.finish_rules(&evaluator, (stage, &scope), earlier, unfinished, act);
+                return self.finish_rules(&evaluator, stage, &scope, earlier, unfinished, act);
             }
         };
-        let kept = self.remember_all(stage, (answer, None), None, &[], &mut scratch);
+        let kept = self.remember_all(stage, answer, None, None, &[], &mut scratch);
         // Sending a response calls back into the module, which may borrow the buffers again.
         drop(scratch);
         kept.map_or(code::DECLINED, |kept| act(self, kept, &kept.shown, None))
@@ -115,7 +116,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
     fn finish_rules(
         &self,
         evaluator: &Evaluator<'_, Self>,
-        (stage, scope): (Stage, &Scope<'_>),
+        stage: Stage,
+        scope: &Scope<'_>,
         earlier: Option<&State<'r>>,
         unfinished: Unfinished,
         act: Act<'r, R>,
@@ -139,7 +141,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         let previous = earlier.and_then(|state| state.latest(stage));
         // These are the checks whose limit may exceed 32 bits, which headers must show in full.
         let wide = self.r.pool().copy(scratch.wide()).unwrap_or_default();
-        let kept = self.remember_all(stage, (decided.answer, delay), previous, wide, &mut scratch);
+        let kept = self.remember_all(stage, decided.answer, delay, previous, wide, &mut scratch);
         if decided.answer.status == Status::Rejected
             && let Some((_, shown)) = &mut decided.in_headers
         {
@@ -162,7 +164,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
     fn remember_all(
         &self,
         stage: Stage,
-        (answer, delay): (Answer, Option<Delay>),
+        answer: Answer,
+        delay: Option<Delay>,
         previous: Option<&'r Evaluation<'r>>,
         wide: &'r [Check],
         scratch: &mut Scratch,
@@ -220,7 +223,7 @@ impl<'r> Context<'r> {
         limits: &Limits,
         earlier: Option<&State<'r>>,
     ) -> ngx_int_t {
-        self.decide((stage, pass), limits, earlier, Self::act)
+        self.decide(stage, pass, limits, earlier, Self::act)
     }
 
     /// Decides a request that no location has seen yet, under a stage's only rule.
@@ -235,7 +238,7 @@ impl<'r> Context<'r> {
             Some(Ok(shown)) => shown,
             Some(Err(unfinished)) => {
                 let scope = &limits.scope(stage, Pass::Whole);
-                return self.finish_rules(&evaluator, (stage, scope), None, unfinished, Self::act);
+                return self.finish_rules(&evaluator, stage, scope, None, unfinished, Self::act);
             }
             // The rule needs selection after all: a condition skips it, or its key is empty or too
             // long.

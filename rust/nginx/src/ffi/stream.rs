@@ -355,7 +355,8 @@ fn apply_rules<'s>(s: Session<'s>, limits: &'s Limits, pass: Pass) -> ngx_int_t 
     let state = s.pool().state();
     guarded(s, state.is_none(), |context| {
         context.decide(
-            (Stage::Rules, pass),
+            Stage::Rules,
+            pass,
             limits,
             state,
             |context, answer, _, _| {

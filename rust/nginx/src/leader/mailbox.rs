@@ -5,10 +5,10 @@
 //! is a question to all peers. The asking worker calls `send` and then polls `collect`. The
 //! driver's worker polls `receive`, and then calls `answer`.
 //!
-//! A slot's state is one word: a deadline and a phase. A slot is free again after its deadline, so
+//! A tray's state is one word: a deadline and a phase. A tray is free again after its deadline, so
 //! a worker that dies blocks nobody.
 //!
-//! The deadline is in nanoseconds, and its lowest two bits hold the phase. The rest of the slot is
+//! The deadline is in nanoseconds, and its lowest two bits hold the phase. The rest of the tray is
 //! a [`Board`], a double-buffered text with checksums. It holds the request, and later the
 //! response.
 //!
@@ -16,46 +16,46 @@
 //! free --claim--> 0 --send--> SENT --receive--> RECEIVED --answer--> ANSWERED --collect--> free
 //! ```
 //!
-//! Every step is a compare-and-swap that includes the deadline, so it fails once the slot has gone
+//! Every step is a compare-and-swap that includes the deadline, so it fails once the tray has gone
 //! to another request.
 
 use gabion_table::{Mem, RawMem};
 
 use crate::memory::board::{Board, Posted};
 
-/// How long a write keeps its slot. A new driver holds a key's reset back until it has its peers'
+/// How long a write keeps its tray. A new driver holds a key's reset back until it has its peers'
 /// counts, and this must be longer than that wait.
 const TIMEOUT_NS: u64 = 30_000_000_000;
 /// Longer than a survey waits for its turn and for its answers.
 #[cfg(feature = "ngx-module")]
 const SURVEY_TIMEOUT_NS: u64 = 3_000_000_000;
-const SLOTS: usize = 16;
-/// Surveys use only this many of the slots. Anyone may ask for a survey, so the others are kept for
+const TRAYS: usize = 16;
+/// Surveys use only this many of the trays. Anyone may ask for a survey, so the others are kept for
 /// writes.
 #[cfg(feature = "ngx-module")]
-const SURVEY_SLOTS: usize = 8;
-const SLOT_WORDS: usize = 16 << 10;
+const SURVEY_TRAYS: usize = 8;
+const TRAY_WORDS: usize = 16 << 10;
 
 const PHASE_BITS: u64 = 3;
 const SENT: u64 = 1;
 const RECEIVED: u64 = 2;
 const ANSWERED: u64 = 3;
 
-/// A fixed number of request slots in shared memory. Every `now_ns` is monotonic time.
+/// A fixed number of request trays in shared memory. Every `now_ns` is monotonic time.
 #[derive(Debug)]
 pub(crate) struct Mailbox(RawMem);
 
 /// Identifies one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ticket {
-    /// The index of its slot's first word, which holds the state.
+    /// The index of its tray's first word, which holds the state.
     word: usize,
-    /// When the slot is free again. It also tells this request from later ones in the same slot.
+    /// When the tray is free again. It also tells this request from later ones in the same tray.
     deadline_ns: u64,
 }
 
 impl Ticket {
-    /// Whether its slot may have gone to another request.
+    /// Whether its tray may have gone to another request.
     pub(crate) fn has_expired(self, now_ns: u64) -> bool {
         now_ns >= self.deadline_ns
     }
@@ -64,32 +64,32 @@ impl Ticket {
         Board {
             pointer: self.word + 1,
             start: self.word + 2,
-            end: self.word + SLOT_WORDS,
+            end: self.word + TRAY_WORDS,
         }
     }
 }
 
 impl Mailbox {
-    pub(crate) const BYTES: usize = 8 * SLOTS * SLOT_WORDS;
+    pub(crate) const BYTES: usize = 8 * TRAYS * TRAY_WORDS;
     /// The longest request or response.
     ///
-    /// A slot has 8 bytes in each word. Without its state and pointer, it has two halves that each
-    /// start with a checksum: `(SLOT_WORDS - 2) / 2 - 1` words of text.
-    pub(crate) const MESSAGE_BYTES: usize = 4 * SLOT_WORDS - 16;
+    /// A tray has 8 bytes in each word. Without its state and pointer, it has two halves that each
+    /// start with a checksum: `(TRAY_WORDS - 2) / 2 - 1` words of text.
+    pub(crate) const MESSAGE_BYTES: usize = 4 * TRAY_WORDS - 16;
 
     pub(crate) fn new(memory: RawMem) -> Self {
         Self(memory)
     }
 
-    fn slots(&self) -> impl Iterator<Item = (usize, u64)> + '_ {
-        (0..SLOTS).map(|slot| (slot * SLOT_WORDS, self.0.load(slot * SLOT_WORDS)))
+    fn trays(&self) -> impl Iterator<Item = (usize, u64)> + '_ {
+        (0..TRAYS).map(|tray| (tray * TRAY_WORDS, self.0.load(tray * TRAY_WORDS)))
     }
 
     fn is_in(&self, ticket: Ticket, phase: u64) -> bool {
         self.0.load(ticket.word) == ticket.deadline_ns | phase
     }
 
-    /// Moves a slot to the phase `to` from the one before it.
+    /// Moves a tray to the phase `to` from the one before it.
     fn advance(&self, ticket: Ticket, to: u64) -> bool {
         let next = ticket.deadline_ns | to;
         self.0.cas(ticket.word, next - 1, next).is_ok()
@@ -102,32 +102,32 @@ impl Mailbox {
         }
     }
 
-    /// Queues a request; `None` while every slot is taken, or if the request is longer than
+    /// Queues a request; `None` while every tray is taken, or if the request is longer than
     /// `MESSAGE_BYTES`.
     pub(crate) fn send(&self, request: &str, now_ns: u64) -> Option<Ticket> {
-        self.send_in(SLOTS, request, now_ns, TIMEOUT_NS)
+        self.send_in(TRAYS, request, now_ns, TIMEOUT_NS)
     }
 
     /// As [`Mailbox::send`], for a survey.
     #[cfg(feature = "ngx-module")]
     pub(crate) fn send_survey(&self, request: &str, now_ns: u64) -> Option<Ticket> {
-        self.send_in(SURVEY_SLOTS, request, now_ns, SURVEY_TIMEOUT_NS)
+        self.send_in(SURVEY_TRAYS, request, now_ns, SURVEY_TIMEOUT_NS)
     }
 
-    fn send_in(&self, slots: usize, request: &str, now_ns: u64, timeout_ns: u64) -> Option<Ticket> {
+    fn send_in(&self, trays: usize, request: &str, now_ns: u64, timeout_ns: u64) -> Option<Ticket> {
         let deadline_ns = (now_ns + timeout_ns) & !PHASE_BITS;
-        let ticket = self.claim(slots, now_ns, deadline_ns)?;
-        // The request is too long. Its slot stays claimed until the deadline.
+        let ticket = self.claim(trays, now_ns, deadline_ns)?;
+        // The request is too long. Its tray stays claimed until the deadline.
         if !ticket.buffer().post(&self.0, request) {
             return None;
         }
         self.advance(ticket, SENT).then_some(ticket)
     }
 
-    /// Takes one of the first `slots` slots that is free or has expired.
-    fn claim(&self, slots: usize, now_ns: u64, deadline_ns: u64) -> Option<Ticket> {
-        for (word, state) in self.slots().take(slots) {
-            // The state is the deadline, give or take its phase. A free slot's state is 0.
+    /// Takes one of the first `trays` trays that is free or has expired.
+    fn claim(&self, trays: usize, now_ns: u64, deadline_ns: u64) -> Option<Ticket> {
+        for (word, state) in self.trays().take(trays) {
+            // The state is the deadline, give or take its phase. A free tray's state is 0.
             if state > now_ns {
                 continue;
             }
@@ -141,18 +141,18 @@ impl Mailbox {
     /// Takes the request that expires first. Only one worker has it at a time.
     pub(crate) fn receive(&self, now_ns: u64) -> Option<(Ticket, String)> {
         let sent = self
-            .slots()
+            .trays()
             .filter(|(_, state)| state & PHASE_BITS == SENT && *state > now_ns);
         let (word, state) = sent.min_by_key(|(_, state)| *state)?;
         let deadline_ns = state & !PHASE_BITS;
         let ticket = Ticket { word, deadline_ns };
-        // The text is read first. If the swap then succeeds, the slot still belonged to this
+        // The text is read first. If the swap then succeeds, the tray still belonged to this
         // request.
         let request = self.read(ticket)?;
         self.advance(ticket, RECEIVED).then_some((ticket, request))
     }
 
-    /// Answers a request, unless its slot has gone to another.
+    /// Answers a request, unless its tray has gone to another.
     pub(crate) fn answer(&self, ticket: Ticket, response: &str) {
         if !self.is_in(ticket, RECEIVED) {
             return;
@@ -165,11 +165,11 @@ impl Mailbox {
     /// Queues a received request again, with its old deadline, so that the next driver takes it.
     pub(crate) fn put_back(&self, ticket: Ticket) {
         let Ticket { word, deadline_ns } = ticket;
-        // It fails if the slot has gone to another request.
+        // It fails if the tray has gone to another request.
         let _ = self.0.cas(word, deadline_ns | RECEIVED, deadline_ns | SENT);
     }
 
-    /// Takes the response, if there is one yet, and frees the slot.
+    /// Takes the response, if there is one yet, and frees the tray.
     pub(crate) fn collect(&self, ticket: Ticket) -> Option<String> {
         if !self.is_in(ticket, ANSWERED) {
             return None;
@@ -187,10 +187,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn abandoned_slots_are_reused_and_late_answers_are_dropped() {
+    fn abandoned_trays_are_reused_and_late_answers_are_dropped() {
         let mailbox = Mailbox::new(RawMem::private(Mailbox::BYTES).unwrap());
         let sent = (0..99).filter_map(|n| mailbox.send(&n.to_string(), n * 8));
-        assert_eq!(sent.count(), SLOTS);
+        assert_eq!(sent.count(), TRAYS);
         let (stale, request) = mailbox.receive(999).unwrap();
         assert_eq!(request, "0");
         let (later, longest) = (2 * TIMEOUT_NS, "x".repeat(Mailbox::MESSAGE_BYTES));

@@ -14,7 +14,7 @@
 //!
 //! ```text
 //! header       HEADER_WORDS words, at the AT_ positions below
-//! statistics   one block per rule in each slot; workers use different slots to avoid contention
+//! statistics   one block per rule in each shard; workers use different shards to avoid contention
 //! control      per rule, its reset generation (era) and the settings of its flags (orders)
 //! delays       per rule, the requests that it delayed
 //! board        the gossip status, as JSON
@@ -29,8 +29,6 @@
 //! - *Cluster time* is the clock on which the members agree, and which the counters use.
 //! - A *cause* is the reason for an unusual event, such as a request that was admitted uncounted.
 //! - A *flag* turns rules on or off at runtime. Its setting is a *share*: on, off or a percentage.
-//! - *Slot* has two meanings: one copy of the statistics, and the place of one of a rule's two
-//!   flags.
 
 use std::sync::{Arc, OnceLock};
 
@@ -83,7 +81,7 @@ const AT_EVICTIONS: usize = 15; // to 17
 /// Monotonic time before which evictions are not reported again, ns.
 const AT_NEXT_REPORT: usize = 18;
 /// The number of copies of the statistics.
-const AT_SLOTS: usize = 19;
+const AT_SHARDS: usize = 19;
 /// The incarnation that has caught up with its peers.
 const AT_READY: usize = 21;
 /// One counter for each [`Cause`].
@@ -208,7 +206,7 @@ impl<M: Mem> Zone<M> {
             }
         }
         let zone = Zone::new(head, table, layout);
-        zone.store(AT_SLOTS, layout.slots as u64);
+        zone.store(AT_SHARDS, layout.shards as u64);
         zone.store(AT_TABLE_WORDS, zone.table.mem().len() as u64);
         zone.store(AT_VERSION, VERSION);
         zone.store(AT_INCARNATION, kept.incarnation);
@@ -319,15 +317,15 @@ impl<M: Mem> Zone<M> {
         self.orders(rule, 0, None).era()
     }
 
-    /// The reset generation and flag setting in one of a rule's two control slots. Each slot has
+    /// The reset generation and flag setting for one of a rule's two flags. Each flag has
     /// two words: the setting, then the hash of the flag that it belongs to. `flag` is the hash of
-    /// the flag that the slot is for in this configuration. Takes one load, or two with a flag.
+    /// the flag that has this index in this configuration. Takes one load, or two with a flag.
     #[inline(always)]
-    pub(crate) fn orders(&self, rule: usize, slot: usize, flag: Option<u64>) -> Orders {
-        if rule >= self.layout.rules || slot >= FLAGS_OF_RULE {
+    pub(crate) fn orders(&self, rule: usize, flag_index: usize, flag: Option<u64>) -> Orders {
+        if rule >= self.layout.rules || flag_index >= FLAGS_OF_RULE {
             return Orders::default();
         }
-        let at = self.layout.orders(rule) + 2 * slot;
+        let at = self.layout.orders(rule) + 2 * flag_index;
         let orders = Orders::from_word(self.head.load(at));
         match flag {
             // The setting belongs to a flag that the rule had in an earlier configuration.
@@ -336,22 +334,23 @@ impl<M: Mem> Zone<M> {
         }
     }
 
-    /// Updates a slot. Called by the driver and during initialisation. It uses compare-and-swap
-    /// because a previous driver may still be running, and reset generations must only rise.
+    /// Updates the words of one flag. Called by the driver and during initialisation. It uses
+    /// compare-and-swap because a previous driver may still be running, and reset generations must
+    /// only rise.
     pub(crate) fn change_orders(
         &self,
         rule: usize,
-        slot: usize,
+        flag_index: usize,
         flag: Option<u64>,
         change: &dyn Fn(Orders) -> Orders,
     ) {
-        if rule >= self.layout.rules || slot >= FLAGS_OF_RULE {
+        if rule >= self.layout.rules || flag_index >= FLAGS_OF_RULE {
             return;
         }
-        let at = self.layout.orders(rule) + 2 * slot;
+        let at = self.layout.orders(rule) + 2 * flag_index;
         loop {
             let before = self.head.load(at);
-            let after = change(self.orders(rule, slot, flag)).word();
+            let after = change(self.orders(rule, flag_index, flag)).word();
             if self.head.cas(at, before, after).is_ok() {
                 break;
             }
@@ -426,13 +425,17 @@ impl<M: Mem> Zone<M> {
         }))
     }
 
-    /// Returns a function that adds to a rule's counters in a worker's slot.
+    /// Returns a function that adds to a rule's counters in a worker's shard.
     #[inline(always)]
-    pub(crate) fn counters(&self, slot: usize, rule: usize) -> Option<impl Fn(Counter, u64) + '_> {
+    pub(crate) fn counters(
+        &self,
+        worker: usize,
+        rule: usize,
+    ) -> Option<impl Fn(Counter, u64) + '_> {
         if rule >= self.layout.rules {
             return None;
         }
-        let line = self.layout.stats(slot & (self.layout.slots - 1), rule);
+        let line = self.layout.stats(worker & (self.layout.shards - 1), rule);
         Some(
             #[inline(always)]
             move |counter, n| {
@@ -475,8 +478,8 @@ impl<M: Mem> Zone<M> {
         if rule >= self.layout.rules {
             return 0;
         }
-        (0..self.layout.slots)
-            .map(|slot| self.head.load(self.layout.stats(slot, rule) + word))
+        (0..self.layout.shards)
+            .map(|shard| self.head.load(self.layout.stats(shard, rule) + word))
             .sum()
     }
 

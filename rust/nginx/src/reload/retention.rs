@@ -46,7 +46,8 @@ impl Retention {
     /// monotonic time.
     pub(crate) fn carry_over(
         &self,
-        (old, catalog): (&Catalog, &mut Catalog),
+        old: &Catalog,
+        catalog: &mut Catalog,
         hasher: Option<&KeyHasher>,
         now_ns: u64,
     ) -> Retention {

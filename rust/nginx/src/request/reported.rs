@@ -41,7 +41,7 @@ pub(crate) type Upstream = usize;
 #[derive(Clone, Copy)]
 pub(crate) struct PricedHeader {
     /// The attribute's number.
-    pub(crate) slot: usize,
+    pub(crate) index: usize,
     /// Whether it is an amount. Otherwise it selects a weight.
     pub(crate) is_amount: bool,
 }
@@ -49,14 +49,14 @@ pub(crate) struct PricedHeader {
 /// What a rule's cost reads that a redirect can change.
 #[derive(Default)]
 pub(crate) struct CostInputs {
-    /// The attributes that are maps of the URI, by slot. Evaluating them at admission is enough,
+    /// The attributes that are maps of the URI, by index. Evaluating them at admission is enough,
     /// since nginx caches the first result of a `map`.
     pub(crate) cached: Vec<usize>,
-    /// The attributes that read the URI itself, by slot.
+    /// The attributes that read the URI itself, by index.
     pub(crate) copied: Vec<usize>,
     /// Whether its `cost=` reads the URI itself.
     pub(crate) is_cost_copied: bool,
-    /// The attributes that select a weight by a variable of `set`, by slot.
+    /// The attributes that select a weight by a variable of `set`, by index.
     pub(crate) assigned: Vec<usize>,
     /// The attributes that come from an upstream's headers.
     pub(crate) headers: Vec<PricedHeader>,
@@ -82,16 +82,16 @@ impl CostInputs {
         // nginx supplies, each of which is then sorted by its template.
         let names = Vec::from_iter(price.names().flat_map(|name| attributes.sources_of(name)));
         let sources = catalog.sources.iter().enumerate();
-        for (slot, source) in sources.filter(|(_, source)| names.contains(&source.name)) {
+        for (index, source) in sources.filter(|(_, source)| names.contains(&source.name)) {
             let is_amount = price.names().any(|name| name == source.name);
             match inputs.use_of_uri(&source.template) {
-                UriUse::Cached => all.cached.push(slot),
-                UriUse::Direct => all.copied.push(slot),
+                UriUse::Cached => all.cached.push(index),
+                UriUse::Direct => all.copied.push(index),
                 UriUse::None if is_upstream_header(&source.template) => {
-                    all.headers.push(PricedHeader { slot, is_amount });
+                    all.headers.push(PricedHeader { index, is_amount });
                 }
                 UriUse::None if !is_amount && inputs.is_assigned(&source.template) => {
-                    all.assigned.push(slot);
+                    all.assigned.push(index);
                 }
                 UriUse::None => {}
             }
@@ -100,7 +100,7 @@ impl CostInputs {
     }
 }
 
-/// Values that stand in for attributes, each with the attribute's slot.
+/// Values that stand in for attributes, each with the attribute's index.
 pub(crate) type Given = Vec<(usize, Vec<u8>)>;
 
 /// How far a request has come at an upstream.
@@ -190,8 +190,8 @@ impl Reported {
 
     /// Notes the weights of the next upstream.
     pub(crate) fn reassign<'v>(&mut self, read: impl Fn(usize) -> &'v [u8]) {
-        for (slot, value) in &mut self.copies.assigned {
-            *value = read(*slot).to_vec();
+        for (index, value) in &mut self.copies.assigned {
+            *value = read(*index).to_vec();
         }
     }
 
@@ -205,11 +205,11 @@ impl Reported {
         let mut answer = answer.clone();
         // The weights of this upstream's location are kept with its headers, since the next
         // location replaces them.
-        for (slot, value) in self.copies.assigned.clone() {
+        for (index, value) in self.copies.assigned.clone() {
             let is_amount = false;
             answer
                 .headers
-                .push((PricedHeader { slot, is_amount }, value));
+                .push((PricedHeader { index, is_amount }, value));
         }
         self.answers.push(answer);
     }
@@ -264,17 +264,17 @@ impl Reported {
         let standing = self.standing(present).count();
         for (age, answer) in self.before(present).enumerate() {
             for (header, value) in &answer.headers {
-                let is_known = all.iter().any(|(slot, _)| *slot == header.slot);
-                if is_known || value.is_empty() || !read(header.slot).is_empty() {
+                let is_known = all.iter().any(|(index, _)| *index == header.index);
+                if is_known || value.is_empty() || !read(header.index).is_empty() {
                     continue;
                 }
                 // The present upstream lacks this header. An amount that was reported earlier is
                 // added separately, so it is 0 here. A weight is taken over from the earlier
                 // upstream.
                 if header.is_amount && age < standing {
-                    all.push((header.slot, b"0".to_vec()));
+                    all.push((header.index, b"0".to_vec()));
                 } else if !header.is_amount && !answer.is_superseded() {
-                    all.push((header.slot, value.clone()));
+                    all.push((header.index, value.clone()));
                 }
             }
         }

@@ -125,7 +125,8 @@ pub(super) fn unapplied_rules(
     for (rule, is_named) in unapplied {
         let is_foreign = of_file.contains(&rule.name) && !applied_domains.contains(&rule.domain);
         if is_named || !(is_foreign && spares_domains) {
-            warnings.push(warning(rule, selector_of(rule, zones), is_named, settings));
+            let (limit, name) = selector_of(rule, zones);
+            warnings.push(warning(rule, limit, name, is_named, settings));
         }
     }
     warnings
@@ -152,12 +153,7 @@ pub(super) fn unreadable_flag(rule: &Rule) -> Option<String> {
 }
 
 /// `is_named` says that a directive names the rule or its domain, but is in force nowhere.
-fn warning(
-    rule: &Rule,
-    (limit, name): (&str, &str),
-    is_named: bool,
-    settings: &Settings,
-) -> String {
+fn warning(rule: &Rule, limit: &str, name: &str, is_named: bool, settings: &Settings) -> String {
     let directive = match limit {
         "gabion_limit_req" => format!("{limit} zone={name}"),
         "gabion_limit_conn" => format!("{limit} {name} NUMBER"),

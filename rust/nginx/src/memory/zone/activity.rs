@@ -1,10 +1,10 @@
 //! Records when each rule last matched a request, which shows operators the rules that match
 //! nothing.
 //!
-//! A zone of shared memory has several copies of each rule's statistics, called *slots*, so that
-//! workers do not contend. A worker's slot is its number modulo the number of slots, which is a
-//! power of two. The time of the last match is one word in each slot. The request path writes that
-//! word only when the second has changed, and a status report takes the latest of all slots.
+//! A zone of shared memory has several copies of each rule's statistics, called *shards*, so that
+//! workers do not contend. A worker's shard is its number modulo the number of shards, which is a
+//! power of two. The time of the last match is one word in each shard. The request path writes that
+//! word only when the second has changed, and a status report takes the latest of all shards.
 
 use gabion_pipeline::activity::LAST_MATCH;
 use gabion_table::Mem;
@@ -12,23 +12,23 @@ use gabion_table::Mem;
 use super::Zone;
 
 impl<M: Mem> Zone<M> {
-    /// Notes a match in a worker's slot. `now_s` is in seconds since 1970.
+    /// Notes a match in a worker's shard. `now_s` is in seconds since 1970.
     #[cfg(feature = "ngx-module")]
     #[inline(always)]
-    pub(crate) fn note_match(&self, slot: usize, rule: usize, now_s: u64) {
-        // The mask takes the worker's number modulo the number of slots.
-        let at = self.layout.stats(slot & (self.layout.slots - 1), rule) + LAST_MATCH;
+    pub(crate) fn note_match(&self, worker: usize, rule: usize, now_s: u64) {
+        // The mask takes the worker's number modulo the number of shards.
+        let at = self.layout.stats(worker & (self.layout.shards - 1), rule) + LAST_MATCH;
         if rule < self.layout.rules && self.head.load(at) != now_s {
             self.head.swap(at, now_s);
         }
     }
 
-    /// Counts a rule's result for an admitted request in a worker's slot, and notes the match.
+    /// Counts a rule's result for an admitted request in a worker's shard, and notes the match.
     #[cfg(feature = "ngx-module")]
     #[inline(always)]
     pub(crate) fn count_admitted(
         &self,
-        slot: usize,
+        worker: usize,
         finding: gabion_pipeline::Finding<'_>,
         now_s: u64,
     ) {
@@ -36,7 +36,7 @@ impl<M: Mem> Zone<M> {
         if rule >= self.layout.rules {
             return;
         }
-        let line = self.layout.stats(slot & (self.layout.slots - 1), rule);
+        let line = self.layout.stats(worker & (self.layout.shards - 1), rule);
         if self.head.load(line + LAST_MATCH) != now_s {
             std::hint::cold_path();
             self.head.swap(line + LAST_MATCH, now_s);
@@ -46,14 +46,14 @@ impl<M: Mem> Zone<M> {
         });
     }
 
-    /// The rule's `LAST_MATCH` word in each slot.
+    /// The rule's `LAST_MATCH` word in each shard.
     fn words(&self, rule: usize) -> impl Iterator<Item = u64> + '_ {
-        let slots = if rule < self.layout.rules {
-            self.layout.slots
+        let shards = if rule < self.layout.rules {
+            self.layout.shards
         } else {
             0
         };
-        (0..slots).map(move |slot| self.head.load(self.layout.stats(slot, rule) + LAST_MATCH))
+        (0..shards).map(move |shard| self.head.load(self.layout.stats(shard, rule) + LAST_MATCH))
     }
 
     /// The latest match in any worker.
@@ -61,12 +61,12 @@ impl<M: Mem> Zone<M> {
         self.words(rule).max().filter(|&time_s| time_s > 0)
     }
 
-    /// The requests that have lacked a rule's key, in one worker's slot. Other workers may share
-    /// that slot.
+    /// The requests that have lacked a rule's key, in one worker's shard. Other workers may share
+    /// that shard.
     #[cfg(feature = "ngx-module")]
-    pub(crate) fn absent_at(&self, slot: usize, rule: usize) -> u64 {
+    pub(crate) fn absent_at(&self, worker: usize, rule: usize) -> u64 {
         use gabion_pipeline::stats::Counter;
-        let line = self.layout.stats(slot & (self.layout.slots - 1), rule);
+        let line = self.layout.stats(worker & (self.layout.shards - 1), rule);
         if rule < self.layout.rules {
             self.head.load(line + Counter::Absent as usize)
         } else {

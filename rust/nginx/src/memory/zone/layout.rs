@@ -1,18 +1,18 @@
 //! Offsets of the per-rule words between a zone's header and its table.
 //!
-//! In order, these are the statistics (by slot, then by rule), the control state, the counts of
+//! In order, these are the statistics (by shard, then by rule), the control state, the counts of
 //! delays, and the board for the gossip status. Each section starts on a cache line of 8 words. A
-//! *slot* here is one copy of the statistics, which a worker chooses by its number.
+//! *shard* here is one copy of the statistics, which a worker chooses by its number.
 //!
 //! `Zone` calls this file for every such word, so all processes compute the same offsets. They are
 //! in 64-bit words from the start of the zone. The control state (*orders*) is each rule's reset
-//! generation and flag settings. An existing zone has its number of slots in its header.
+//! generation and flag settings. An existing zone has its number of shards in its header.
 
 use gabion_pipeline::stats::Counter;
 use gabion_table::Mem;
 
-use super::{AT_SLOTS, FLAGS_OF_RULE, HEADER_WORDS};
-use crate::limits::{BOARD_BYTES_MAX, BOARD_BYTES_MIN, STAT_SLOTS};
+use super::{AT_SHARDS, FLAGS_OF_RULE, HEADER_WORDS};
+use crate::limits::{BOARD_BYTES_MAX, BOARD_BYTES_MIN, STAT_SHARDS};
 
 /// Words of one rule's control state: a setting and a name for each of its flags. The first word
 /// also holds the reset generation.
@@ -20,40 +20,40 @@ pub(super) const ORDER_WORDS: usize = 2 * FLAGS_OF_RULE;
 const DELAY_WORDS: usize = 2;
 /// The offset of the delays of dry runs, after the enforced ones.
 pub(super) const DRY_RUN_DELAYS: usize = 1;
-/// Statistics get more than one slot only while they fit into 1/32 of the zone.
+/// Statistics get more than one shard only while they fit into 1/32 of the zone.
 const STATS_FRACTION: u64 = 32;
 
-/// The number of rules in a zone, and of the slots that workers keep their statistics in.
+/// The number of rules in a zone, and of the shards that workers keep their statistics in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Layout {
     pub(super) rules: usize,
     /// A power of two.
-    pub(super) slots: usize,
+    pub(super) shards: usize,
 }
 
 impl Layout {
-    /// All [`STAT_SLOTS`] slots.
+    /// All [`STAT_SHARDS`] shards.
     pub(crate) fn full(rules: usize) -> Layout {
         Layout {
             rules,
-            slots: STAT_SLOTS,
+            shards: STAT_SHARDS,
         }
     }
 
-    /// The layout of a new zone. With many rules workers share slots, to leave room for counters.
+    /// The layout of a new zone. With many rules workers share shards, to leave room for counters.
     pub(crate) fn fitted(rules: usize, zone_bytes: u64) -> Layout {
         let mut layout = Layout::full(rules);
         // `orders(0)` is where the statistics end, in words of 8 bytes.
-        while layout.slots > 1 && layout.orders(0) as u64 * 8 > zone_bytes / STATS_FRACTION {
-            layout.slots /= 2;
+        while layout.shards > 1 && layout.orders(0) as u64 * 8 > zone_bytes / STATS_FRACTION {
+            layout.shards /= 2;
         }
         layout
     }
 
     /// The layout of an existing zone.
     pub(crate) fn read<M: Mem>(header: &M, rules: usize) -> Layout {
-        let slots = usize::try_from(header.load(AT_SLOTS)).unwrap_or(STAT_SLOTS);
-        Layout { rules, slots }
+        let shards = usize::try_from(header.load(AT_SHARDS)).unwrap_or(STAT_SHARDS);
+        Layout { rules, shards }
     }
 
     /// Words before the table: whole cache lines.
@@ -65,16 +65,16 @@ impl Layout {
         self.board() + usize::try_from(board_bytes / 64).unwrap_or(0) * 8
     }
 
-    /// The first word of a rule's statistics in a slot.
+    /// The first word of a rule's statistics in a shard.
     #[inline]
-    pub(super) fn stats(self, slot: usize, rule: usize) -> usize {
-        HEADER_WORDS + (slot * self.rules + rule) * Counter::WORDS
+    pub(super) fn stats(self, shard: usize, rule: usize) -> usize {
+        HEADER_WORDS + (shard * self.rules + rule) * Counter::WORDS
     }
 
     /// The first word of a rule's control state.
     #[inline]
     pub(super) fn orders(self, rule: usize) -> usize {
-        self.stats(self.slots, 0).next_multiple_of(8) + rule * ORDER_WORDS
+        self.stats(self.shards, 0).next_multiple_of(8) + rule * ORDER_WORDS
     }
 
     /// The first of a rule's two counts of delays: enforced ones, then those of dry runs. They

@@ -104,10 +104,10 @@ fn one_worker_holds_the_lease() {
 }
 
 #[test]
-fn statistics_add_up_over_slots_and_stay_in_their_rule() {
+fn statistics_add_up_over_shards_and_stay_in_their_rule() {
     let (_, zone) = zone();
-    for slot in 0..20 {
-        note(&zone, slot, 1, Stat::Rejected);
+    for shard in 0..20 {
+        note(&zone, shard, 1, Stat::Rejected);
     }
     note(&zone, 0, 9, Stat::Rejected);
     assert_eq!(zone.count(1, Stat::Rejected), 20);

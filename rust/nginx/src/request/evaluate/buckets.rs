@@ -164,7 +164,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         match Unfinished::unless(progress, start) {
             // Admitted at once, which a dry run never is.
             Ok(summary) => self.limited(buckets, false, start, &summary),
-            Err(unfinished) => self.finish_buckets(buckets, (dry_run, exact), unfinished, batch),
+            Err(unfinished) => self.finish_buckets(buckets, dry_run, exact, unfinished, batch),
         }
     }
 
@@ -176,7 +176,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
     pub(crate) fn finish_buckets<'b>(
         &self,
         buckets: &'b [Bucket],
-        (dry_run, exact): (bool, Option<Stage>),
+        dry_run: bool,
+        exact: Option<Stage>,
         Unfinished { start, charged }: Unfinished,
         batch: &mut Batch,
     ) -> Option<Limited<'b>> {

@@ -124,13 +124,13 @@ impl<R: RequestContext> Evaluator<'_, R> {
             let is_reported = |name: &str| {
                 reported
                     .clone()
-                    .any(|(header, _)| self.catalog.sources[header.slot].name == name)
+                    .any(|(header, _)| self.catalog.sources[header.index].name == name)
             };
             let mut given = latest.clone();
             given.extend(
                 reported
                     .clone()
-                    .map(|(header, value)| (header.slot, value.clone())),
+                    .map(|(header, value)| (header.index, value.clone())),
             );
             sum = sum.plus(self.with_attributes_given(&given, |values| {
                 price::of_some_terms(table, rule, values, is_reported, invalid)
