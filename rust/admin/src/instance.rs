@@ -17,6 +17,7 @@ use gabion_node::RuleBound;
 use gabion_observe::events::Events;
 pub use gabion_observe::overrides::OVERRIDE_DOMAIN;
 use gabion_observe::sampling::Samples;
+use gabion_observe::values::ValueCounts;
 use gabion_pipeline::prices::Settlements;
 use gabion_pipeline::stats::{RuleCounts, Tally};
 use gabion_rule::denied::Scope;
@@ -68,6 +69,11 @@ pub trait Instance {
     /// Samples of its decisions, if it takes any.
     fn samples(&self) -> Option<&Samples> {
         None
+    }
+
+    /// The verdicts of its rules with `metric_values`.
+    fn value_counts(&self) -> Option<&ValueCounts> {
+        Some(&self.samples()?.values)
     }
 
     /// What its requests in flight hold under rules with `concurrency` or `reserve`; `None` until a

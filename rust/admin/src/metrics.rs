@@ -13,6 +13,7 @@ mod lookups;
 mod page;
 mod queues;
 mod rules;
+mod values;
 
 use std::fmt;
 
@@ -95,12 +96,14 @@ impl Scrape {
         let count = instance.rules().rules().len();
 
         let lookups = gabion_lists::statuses(instance.rules(), &status);
+        let by_value = values::gather(instance, rules_max);
         let totals = instance.events().map(events::Totals::of);
         let totals = totals.unwrap_or_default();
         Self(vec![samples(instance.samples())]).with(move |page| {
             lifecycle(&summary, page)?;
             requests(&summary, rules_max, page)?;
             rules::write(&series, count, page)?;
+            values::write(&by_value, page)?;
             if let Some(slots) = &slots {
                 rules::write_slots(&series, slots, page)?;
             }

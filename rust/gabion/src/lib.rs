@@ -101,4 +101,4 @@ pub mod specs;
 
 #[cfg(feature = "exact")]
 #[doc(hidden)]
-pub use limiter::proxy;
+pub use limiter::{proxy, remote};

@@ -31,6 +31,7 @@ mod amounts;
 mod attributes;
 mod builder;
 mod clock;
+mod decider;
 mod decision;
 mod domain;
 mod follower;
@@ -39,7 +40,10 @@ mod observe;
 mod policy;
 #[cfg(feature = "exact")]
 pub mod proxy;
+#[cfg(feature = "exact")]
+pub mod remote;
 mod request;
+mod respond;
 mod run;
 mod settings;
 mod sole;

@@ -12,29 +12,20 @@
 //! stops early: `decode` after decoding, and `decide` before encoding.
 
 use std::hint::black_box;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use gabion_driver::ClusterClock;
-use gabion_rule::policy::parse_limits;
-use gabion_rule::{KeyHasher, RuleTable};
-use gabion_server::config::{Answers, Observe, Storage, When};
+use gabion_server::config::{Config, Variables};
 use gabion_server::encode::Encode as _;
-use gabion_server::engine::Engine;
-use gabion_server::observe::Observer;
-use gabion_server::policy::{Policy, PolicyParts};
+use gabion_server::member::Member;
 use gabion_server::protocol::{RateLimitRequest, descriptor, request};
-use gabion_table::{SubSpec, Table};
 use prost::Message as _;
 
 const KEYS: [&str; 10] = [
     "key", "key1", "key2", "key3", "key4", "key5", "key6", "key7", "key8", "key9",
 ];
 
-const TABLE_BYTES: usize = 1 << 22;
-
-/// An engine with `rules` rules, each on its own key or all on one.
-fn engine(rules: usize, distinct_keys: bool, headers: When) -> Result<Engine, String> {
+/// A member with `rules` rules, each on its own key or all on one.
+fn member(rules: usize, distinct_keys: bool, headers: &str) -> Result<Member, String> {
     let rule = |i: usize| {
         let key = if distinct_keys { KEYS[i] } else { KEYS[0] };
         let rate = 4_000_000_000 - i;
@@ -44,38 +35,11 @@ fn engine(rules: usize, distinct_keys: bool, headers: When) -> Result<Engine, St
         )
     };
     let text: String = (0..rules).map(rule).collect();
-    let read = parse_limits("bench", &format!("limits:\n{text}")).map_err(|e| format!("{e:?}"))?;
-    let rules = RuleTable::build(read.rules).map_err(|e| format!("{e:?}"))?;
-    let sub = |rule: &gabion_rule::Rule| SubSpec {
-        identity: rule.identity(),
-        plan: gabion_admit::Plan::new(&rule.algorithm),
-        cardinality: None,
-    };
-    let subs: Vec<SubSpec> = rules.rules().iter().map(sub).collect();
-    let counters = Table::private(TABLE_BYTES, &subs).map_err(|e| e.to_string())?;
-    let parts = PolicyParts {
-        rules: Arc::new(rules),
-        hasher: KeyHasher::new([7; 16]),
-        counters: Some(Arc::new(counters)),
-        overrides: false,
-        bounds: Storage {
-            table_bytes: TABLE_BYTES as u64,
-            override_cardinality: None,
-            max_descriptor_count: 64,
-            max_descriptor_bytes: 65_536,
-            max_key_bytes: 4_096,
-        },
-        answers: Answers {
-            headers,
-            ..Answers::default()
-        },
-        flags: Vec::new(),
-        orders: Arc::default(),
-        value_series: 0,
-    };
-    let clock = Arc::new(ClusterClock::from_wall_clock());
-    let observer = Arc::new(Observer::new(&Observe::default()));
-    Ok(Engine::new(Policy::new(parts, None), clock).watched_by(observer))
+    let text =
+        format!("response_headers: {headers}\nstorage: {{table_bytes: 4MiB}}\nlimits:\n{text}");
+    let config = Config::parse("bench", &text, &Variables::default());
+    let config = config.map_err(|error| error.to_string())?;
+    Member::start(config).map_err(|error| error.to_string())
 }
 
 fn main() -> Result<(), String> {
@@ -83,10 +47,10 @@ fn main() -> Result<(), String> {
     let count: u64 = args.next().and_then(|n| n.parse().ok()).unwrap_or(10_000);
     let kind = args.next().unwrap_or_else(|| "one".to_owned());
     let until = args.next().unwrap_or_default();
-    let (engine, descriptors) = match kind.as_str() {
-        "rules" => (engine(10, false, When::Always)?, 1),
-        "descriptors" => (engine(10, true, When::Always)?, 10),
-        _ => (engine(1, true, When::Off)?, 1),
+    let (member, descriptors) = match kind.as_str() {
+        "rules" => (member(10, false, "always")?, 1),
+        "descriptors" => (member(10, true, "always")?, 10),
+        _ => (member(1, true, "off")?, 1),
     };
     let message = (0..descriptors).map(|i| descriptor(&[(KEYS[i], "client-3-14")]));
     let message = request("bench", message.collect());
@@ -100,7 +64,7 @@ fn main() -> Result<(), String> {
             black_box(&request);
             continue;
         }
-        let answer = engine.answer(&request);
+        let answer = member.service().answer(&request);
         if until == "decide" {
             black_box(&answer);
             continue;

@@ -17,21 +17,23 @@ use axum::http::request::Parts;
 use axum::response::IntoResponse;
 use axum::routing::any;
 use axum::serve::IncomingStream;
+use gabion::remote::Policy;
 use gabion::runtime::{Adapter, Runtime, serve_checked};
 use gabion_admin::api::{Descriptor, Response};
 use gabion_admin::instance::{self, Instance};
 use gabion_admin::metrics::Scrape;
 use gabion_observe::sampling::Samples;
+use gabion_observe::values::ValueCounts;
 use gabion_rule::Rule;
 use serde_json::Value;
 
 pub use crate::guard::Guard;
 
-use crate::engine::explain::{explain, request_costing, to_protocol};
+use crate::explain::{explain, request_costing, to_protocol};
 use crate::limits::PEER_SERIES_MAX;
 use crate::member::Member;
 use crate::net::Gate;
-use crate::policy::Policy;
+use crate::responder::Responder;
 use crate::{metrics, snapshot};
 
 /// The admin routes of a member.
@@ -63,11 +65,11 @@ async fn serve(State(member): State<Arc<Member>>, mut head: Parts) -> impl IntoR
 }
 
 impl Adapter for Member {
-    type Policy = Policy;
+    type Policy = Policy<Responder>;
     const NAME: &'static str = "gabiond";
 
-    fn runtime(&self) -> &Runtime<Policy> {
-        &self.runtime
+    fn runtime(&self) -> &Runtime<Self::Policy> {
+        Member::runtime(self)
     }
 
     fn state(&self) -> instance::State {
@@ -75,7 +77,11 @@ impl Adapter for Member {
     }
 
     fn samples(&self) -> Option<&Samples> {
-        Some(self.observer().samples())
+        Some(self.limiter().samples())
+    }
+
+    fn value_counts(&self) -> &ValueCounts {
+        &self.limiter().samples().values
     }
 
     /// The metrics page: the shared metrics, with a bounded number of series for rules and for
@@ -101,7 +107,7 @@ impl Adapter for Member {
     ) -> Value {
         let descriptors = descriptors.iter().cloned().map(to_protocol).collect();
         let request = request_costing(domain, descriptors, hits);
-        explain(self.engine(), &request, bound)
+        explain(self.limiter(), &request, bound)
     }
 
     async fn reload(self: &Arc<Self>) -> Result<String, Response> {

@@ -1,29 +1,83 @@
-//! Builds the protobuf response from the pipeline's summary of a decision.
+//! Builds the protobuf response from the findings of a decision.
 //!
-//! The summary has one *finding* for each rule that applied to each descriptor. The response has
-//! one status for each descriptor, in request order, which describes that descriptor's tightest
-//! finding. Headers describe one enforced rule for the whole request, and a denial carries that
-//! rule's custom body. Dynamic metadata also reports what dry runs would have denied.
-//!
-//! The engine calls `Policy::respond` as the last step of each decision. A *descriptor* is one list
-//! of key-value entries in the request. A *dry run* is a rule that counts but never denies, and
-//! `Said` is one rule's verdict. `Policy::shown` holds the response fields that were precomputed
-//! for each rule, so that a response only has to clone them.
+//! The response has one status for each descriptor, in request order, which describes that
+//! descriptor's tightest finding. Headers describe one enforced rule for the whole request, and a
+//! denial carries that rule's custom body. Dynamic metadata also reports what dry runs would have
+//! denied.
 
 use std::convert::Infallible;
 
 use bytes::Bytes;
 use gabion_admit::headers::full_headers;
+use gabion_driver::monotonic_ns;
+use gabion_pipeline::lifecycle::{QueueOutcome, Queued};
 use gabion_pipeline::stats::Said;
 use gabion_pipeline::{Finding, Summary};
 use gabion_rule::Mode;
+use gabion_support::throttle::Throttle;
 
 use crate::config::When;
 use crate::metadata::Metadata;
-use crate::policy::Policy;
 use crate::protocol::{Code, DescriptorStatus, HeaderValue, RateLimitRequest, RateLimitResponse};
+use crate::responder::Responder;
 
-impl Policy {
+/// A response, with what gabiond needs to know about its decision before sending it.
+pub(crate) struct Answer {
+    pub(crate) response: RateLimitResponse,
+    /// The hits that are left under the enforced rule which the headers describe.
+    pub(crate) remaining: Option<u32>,
+    /// How long a lease lasts if the request holds anything.
+    pub(crate) lease_life_ns: Option<u64>,
+}
+
+impl From<RateLimitResponse> for Answer {
+    fn from(response: RateLimitResponse) -> Self {
+        Self {
+            response,
+            remaining: None,
+            lease_life_ns: None,
+        }
+    }
+}
+
+impl Answer {
+    /// The response to a call whose rules with `delay` may have given an `earlier` answer. Each
+    /// status, and the headers of an admission, describe the rule with fewer hits left.
+    pub(crate) fn after(self, earlier: Option<Answer>) -> RateLimitResponse {
+        let mut response = self.response;
+        let Some(Answer {
+            response: first,
+            remaining: Some(first_remaining),
+            ..
+        }) = earlier
+        else {
+            return response;
+        };
+        for (status, first) in response.statuses.iter_mut().zip(first.statuses) {
+            let is_tighter =
+                status.current_limit.is_none() || first.limit_remaining < status.limit_remaining;
+            if status.code() == Code::Ok && first.current_limit.is_some() && is_tighter {
+                *status = first;
+            }
+        }
+        let is_tighter = self
+            .remaining
+            .is_none_or(|remaining| first_remaining < remaining);
+        if response.overall_code() == Code::Ok && is_tighter {
+            response.response_headers_to_add = first.response_headers_to_add;
+            if let Some(first) = first.dynamic_metadata {
+                let fields = &mut response.dynamic_metadata.get_or_insert_default().fields;
+                // A dry run that would have denied the request is reported before any other rule.
+                if !fields.contains_key("would_deny") {
+                    fields.extend(first.fields);
+                }
+            }
+        }
+        response
+    }
+}
+
+impl Responder {
     /// The native response. With envoyproxy/ratelimit's rules, `Reference::adapt` then adjusts it.
     pub(crate) fn respond(
         &self,
@@ -41,7 +95,7 @@ impl Policy {
         // `enforced` is the tightest finding of the enforced rules. `holds` applies the setting
         // `response_headers`, which asks for headers always, never or only on a denial.
         let mut headers = match summary.enforced {
-            Some(found) if self.settings.answers.headers.holds(denied) => self.headers(found),
+            Some(found) if self.answers.headers.holds(denied) => self.headers(found),
             _ => Vec::new(),
         };
         // Only the rule that denied the request supplies a custom body and headers.
@@ -126,7 +180,7 @@ impl Policy {
             });
             Ok::<(), Infallible>(())
         };
-        let families = self.settings.answers.families;
+        let families = self.answers.families;
         let Ok(()) = full_headers(
             families,
             &shown.text,
@@ -143,7 +197,7 @@ impl Policy {
         request: &RateLimitRequest,
         summary: &Summary<'_>,
     ) -> Option<prost_types::Struct> {
-        let when = self.settings.answers.metadata;
+        let when = self.answers.metadata;
         if when == When::Off {
             return None;
         }
@@ -170,7 +224,7 @@ impl Policy {
         // The reported finding is a dry run that would have denied an allowed request, or else the
         // tightest enforced rule, or else the tightest dry run.
         if let Some(found) = summary.reported() {
-            match self.rules().rule(found.charge.rule) {
+            match self.rules.rule(found.charge.rule) {
                 Some(rule) => metadata.rule(rule),
                 None => metadata.limit_override(self.name_of(&found), &request.domain),
             }
@@ -184,7 +238,7 @@ impl Policy {
             metadata.number("refunds_refused", refunds);
         }
         // envoyproxy/ratelimit echoes the request in its metadata.
-        if self.settings.answers.reference_fields {
+        if self.answers.reference_fields {
             metadata.request(request);
         }
         self.add_quotas(summary, &mut metadata);
@@ -198,7 +252,7 @@ impl Policy {
         let mut exceeded = Vec::new();
         for found in summary.findings() {
             let check = found.check;
-            if !self.any_quota || !self.rules().rule(check.rule).is_some_and(|rule| rule.quota) {
+            if !self.any_quota || !self.rules.rule(check.rule).is_some_and(|rule| rule.quota) {
                 continue;
             }
             enabled = true;
@@ -208,13 +262,57 @@ impl Policy {
                 exceeded.push(index);
             }
         }
-        if enabled || self.settings.answers.reference_fields {
+        if enabled || self.answers.reference_fields {
             metadata.quota(enabled, &exceeded);
         }
     }
 
-    /// The name of the finding's rule, or of its limit override: a limit that the request stated
-    /// for itself.
+    /// The response to a request that exceeds a size limit.
+    pub(crate) fn too_large(&self, descriptors: usize) -> RateLimitResponse {
+        let mut response = uniform(Code::OverLimit, descriptors);
+        if self.answers.metadata != When::Off {
+            let mut metadata = Metadata::default();
+            metadata.text("verdict", "denied");
+            metadata.text("cause", "too_large");
+            response.dynamic_metadata = Some(metadata.finish());
+        }
+        response
+    }
+
+    /// Adds to the metadata how a call's time in a queue ended, and how long it was.
+    #[cold]
+    pub(crate) fn report_queue(&self, queued: Queued, response: &mut RateLimitResponse) {
+        let fields = &mut response.dynamic_metadata.get_or_insert_default().fields;
+        let waited_ms = (queued.waited_ns / 1_000_000) as f64;
+        fields.insert("queue".to_owned(), queued.outcome.name().into());
+        fields.insert("queue_ms".to_owned(), waited_ms.into());
+        self.warn_if_cut_short(queued);
+    }
+
+    /// Warns if a call timed out within nine tenths of its queue's timeout, which means that the
+    /// caller's deadline ended the wait. Envoy's default timeout would otherwise switch a queue off
+    /// unnoticed.
+    fn warn_if_cut_short(&self, queued: Queued) {
+        static THROTTLE: Throttle = Throttle::new();
+        let Some(rule) = self.rules.rule(queued.rule) else {
+            return;
+        };
+        let is_early = rule
+            .queue
+            .as_ref()
+            .is_some_and(|queue| queued.waited_ns < queue.timeout_ns / 10 * 9);
+        if queued.outcome == QueueOutcome::TimedOut && is_early && THROTTLE.pass(monotonic_ns()) {
+            tracing::warn!(
+                event = "queue_cut_short",
+                rule = rule.name,
+                waited_ms = queued.waited_ns / 1_000_000,
+                "a call was denied before its queue's timeout; unless this member is stopping, \
+                 raise the caller's timeout above the queue's"
+            );
+        }
+    }
+
+    /// The name of the finding's rule, or of its limit override.
     fn name_of(&self, found: &Finding<'_>) -> &str {
         let shown = self.shown.get(usize::from(found.charge.rule));
         shown.map_or("", |shown| shown.text.name.as_str())
@@ -238,18 +336,6 @@ fn lower(name: &'static str) -> Bytes {
         "Retry-After" => b"retry-after",
         other => return Bytes::from(other.to_ascii_lowercase()),
     })
-}
-
-/// The response to a request that exceeds a size limit.
-pub(crate) fn too_large(policy: &Policy, descriptors: usize) -> RateLimitResponse {
-    let mut response = uniform(Code::OverLimit, descriptors);
-    if policy.settings.answers.metadata != When::Off {
-        let mut metadata = Metadata::default();
-        metadata.text("verdict", "denied");
-        metadata.text("cause", "too_large");
-        response.dynamic_metadata = Some(metadata.finish());
-    }
-    response
 }
 
 /// A response with one code for the request and for each of its descriptors.

@@ -75,7 +75,7 @@ impl Refusals {
     /// Counts a call, and writes a throttled warning. `why` must quote nothing of the call.
     #[cold]
     pub(crate) fn report(&self, cause: Cause, peer: Option<SocketAddr>, why: &str) {
-        let tally = self.member.engine().tally();
+        let tally = self.member.limiter().tally();
         tally.cause(cause, 1);
         if self.throttles[cause as usize].pass(gabion_driver::monotonic_ns()) {
             tracing::warn!(

@@ -26,11 +26,13 @@ use axum::{Extension, Router};
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 
-use crate::engine::{Engine, Port, lease_of};
+use crate::explain::fits_rule;
 use crate::http_port::Refusals;
+use crate::leases::lease_of;
 use crate::member::{Member, State};
 use crate::net::OpenCalls;
 use crate::protocol::{Code, RateLimitRequest, RateLimitResponse, envoy_descriptors};
+use crate::responder::Limiter;
 use crate::service::Service;
 pub(crate) use connection::serve;
 use gabion_pipeline::stats::Cause;
@@ -61,7 +63,7 @@ struct Endpoint {
 impl Endpoint {
     fn new(member: Arc<Member>) -> Arc<Self> {
         let refusals = Refusals::new(Arc::clone(&member), "json_refused", "JSON");
-        let service = Service::new(Arc::new(member.engine().for_port(Port::Json)));
+        let service = member.service().for_caller(gabion::remote::Caller::Program);
         Arc::new(Self {
             member,
             service,
@@ -127,7 +129,7 @@ struct Unreadable {
     response: Response,
 }
 
-async fn read(call: Request, engine: &Engine) -> Result<RateLimitRequest, Unreadable> {
+async fn read(call: Request, limiter: &Limiter) -> Result<RateLimitRequest, Unreadable> {
     let body = Bytes::from_request(call, &()).await.map_err(|unread| {
         let (cause, why) = if unread.status() == StatusCode::PAYLOAD_TOO_LARGE {
             let why = "its body is too large; raise server.max_request_bytes";
@@ -143,7 +145,7 @@ async fn read(call: Request, engine: &Engine) -> Result<RateLimitRequest, Unread
     })?;
     // The reader asks the rules whether an entry whose value is null may be left out.
     let request = request::read(&body, |domain, descriptor| {
-        engine.fits_rule(domain, descriptor)
+        fits_rule(limiter, domain, descriptor)
     });
     request.map_err(|error| Unreadable {
         cause: Cause::NoDescriptors,
@@ -159,7 +161,7 @@ async fn read(call: Request, engine: &Engine) -> Result<RateLimitRequest, Unread
 async fn decide(Shared(endpoint): Shared<Arc<Endpoint>>, peer: Peer, call: Request) -> Response {
     let service = &endpoint.service;
     let span = service.trace("POST /json", call.headers());
-    let request = match read(call, endpoint.member.engine()).await {
+    let request = match read(call, endpoint.member.limiter()).await {
         Ok(request) => request,
         Err(unreadable) => {
             if let Some(span) = span {

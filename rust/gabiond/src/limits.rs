@@ -149,8 +149,6 @@ pub const KEY_RULES: usize = gabion_observe::sampling::KEY_RULES;
 pub const SAMPLE_DEFAULT: u32 = gabion_observe::sampling::EVERY_DEFAULT;
 /// Maximum `observe.sample`.
 pub const SAMPLE_MAX: u32 = 1_000_000;
-/// The capacity of the denial log's queue; further denials are dropped and counted.
-pub const DENIALS_QUEUED: usize = 1_024;
 /// How often spans are sent to the collector.
 pub const TRACE_EXPORT_EVERY: Duration = Duration::from_secs(1);
 /// The default timeout of a span export.
@@ -166,7 +164,7 @@ pub const RULE_SERIES_DEFAULT: usize = 500;
 /// Maximum `observe.rule_series`.
 pub const RULE_SERIES_MAX: usize = 10_000;
 /// Default `observe.value_series`. A rule's remaining values share one series.
-pub const VALUE_SERIES_DEFAULT: usize = 1_000;
+pub const VALUE_SERIES_DEFAULT: usize = gabion_observe::values::SERIES_DEFAULT;
 /// Maximum `observe.value_series`.
 pub const VALUE_SERIES_MAX: usize = 100_000;
 /// Peers that get metric series of their own, in the order of their addresses.

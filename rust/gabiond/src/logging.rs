@@ -14,9 +14,10 @@ use std::io::Write as _;
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use gabion::runtime::{CUSTOM_FIELDS, DECISIONS_TARGET, DENIALS_TARGET};
+use gabion::runtime::DENIALS_TARGET;
 use gabion_observe::events;
 use gabion_observe::sampling::text::is_unprintable;
+use gabion_observe::verdict_log::{CUSTOM_FIELDS, DECISIONS_TARGET};
 use serde_json::Value;
 use tracing::callsite::Identifier;
 use tracing::field::{Field, Visit};

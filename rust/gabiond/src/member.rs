@@ -1,14 +1,9 @@
 //! One running member of a cluster, without its listeners.
 //!
-//! [`gabion::runtime`] owns the counters, gossip and the state file, and carries counts across a
-//! reload. [`Member`] translates gabiond's configuration for it, at the start and at each reload.
-//! It also holds what only gabiond has: the engine for protobuf requests, the admin port's guard,
-//! and the bound addresses. The *driver* is the runtime's gossip thread, which also saves the state
-//! file.
-//!
-//! A `Process` has the environment variables of envoyproxy/ratelimit, the *reference service*, if
-//! gabiond replaces that program. Its rules can then come from an xDS server. A *standalone* member
-//! has no gossip, but runs a driver for its state file.
+//! The [`Limiter`] decides requests, and owns the counters, gossip and the state file. [`Member`]
+//! translates gabiond's configuration for it, at the start and at each reload. It also holds what
+//! only gabiond has: the service for protobuf requests, the admin port's guard, and the bound
+//! addresses.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -16,29 +11,31 @@ use std::time::{Duration, SystemTime};
 
 use gabion::cluster::{self, Cluster};
 use gabion::config::StartupSettings;
-use gabion::runtime::{Applied, Options, Ruleset, Runtime, Setup};
+use gabion::remote::{Configuration, Policy};
+use gabion::runtime::{Applied, Options, Runtime, Setup};
 use gabion::specs::TableSpecs;
 use gabion_admin::api::commands::{CommandError, Reset};
 use gabion_admin::instance::FlagState;
 pub use gabion_admin::instance::{ReloadRecord, State};
 use gabion_driver::{DriverError, DriverSnapshot};
 use gabion_node::Reach;
-use gabion_observe::masking::Disclosure;
+use gabion_observe::sampling::Samples;
+use gabion_observe::values::ValueCounts;
 use gabion_rule::{RuleTable, Share};
 use gabion_table::TableError;
 use serde::Serialize;
 use thiserror::Error;
 
 use crate::config::{self, Bind, Config, Discovery, Gossip, Observe, startup_settings};
-use crate::engine::{self, Engine};
 use crate::guard::Guard;
 use crate::memory::Memory;
 use crate::net::View;
-use crate::observe::{Observer, Traces};
-use crate::policy::{Policy, Settings};
 use crate::reference::Process;
 use crate::reload_queue::Reloads;
+use crate::responder::{Limiter, Parts, Responder};
+use crate::service::{self, Service};
 use crate::specs::{self, Prepared};
+use crate::traces::Traces;
 
 /// Why a member did not start, or refused a configuration.
 #[derive(Debug, Error)]
@@ -86,8 +83,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// One running member.
 pub struct Member {
-    pub(crate) runtime: Runtime<Policy>,
-    engine: Arc<Engine>,
+    service: Service,
     /// The section `observe` as it was at the start.
     observe: Observe,
     guard: Guard,
@@ -116,7 +112,6 @@ impl Member {
     /// As [`Member::start`], in the reference service's environment if there is a `process`.
     ///
     /// A cluster gets a shared hasher, since all members must hash a request to the same key.
-    /// `answer_from` lets peers ask for this member's busiest keys.
     pub(crate) fn start_in(
         config: Config,
         process: Option<&'static Process>,
@@ -141,31 +136,33 @@ impl Member {
             shared.map(|gossip| cluster::hasher(&gossip.cluster, gossip.key_secret));
         options.state_file = config.state_file.take();
         options.clock_ahead_ns = config.runtime.clock_ahead_ns;
-        options.remedy = Some(engine::remedy);
-        options.hides_values = config.observe.values == Disclosure::Hashed;
-        let (mut setup, settings) = translate(&mut config, specs, process);
+        options.remedy = Some(service::remedy);
+        let mut setup = setup_of(&mut config, specs);
         let peers = driver.as_ref().map(|g| (g.bind, g.discovery.clone()));
         // A new member copies its peers' counts, but skips those of rules that it does not know. So
         // the driver starts only once there are rules, which may be at the first xDS update.
         if is_configured(process, &config.rules) && !setup.specs.table.is_empty() {
             setup.cluster = driver.map(|gossip| cluster_of(gossip, &config.runtime, true));
         }
-        let runtime = Runtime::start(options, setup, |resources| {
-            let ruleset = Ruleset::new(Arc::new(config.rules), config.flags, resources);
-            Policy::of(ruleset, settings, None)
-        })?;
-        let observer = if config.never_traces {
-            Observer::new(&config.observe)
+        let observe = config.observe.clone();
+        let traces = config.traces.take();
+        let is_traced = !config.never_traces;
+        let guard = Guard::new(config.admin_token.take());
+        let limiter = Limiter::start(
+            configuration_of(config, setup, process),
+            options,
+            samples_of(&observe),
+            observe.denials_per_second,
+        )?;
+        let traces = if is_traced {
+            start_traces(traces.as_ref())
         } else {
-            observer(&config.observe, config.traces.as_ref())
+            None
         };
-        let observer = Arc::new(observer);
-        runtime.answer_from(observer.samples());
         Ok(Self {
-            engine: Arc::new(Engine::on(Arc::clone(runtime.engine()), observer)),
-            runtime,
-            observe: config.observe,
-            guard: Guard::new(config.admin_token),
+            service: Service::new(limiter, traces, process),
+            observe,
+            guard,
             startup,
             peers: Mutex::new(peers),
             reloader: OnceLock::new(),
@@ -187,16 +184,14 @@ impl Member {
             specs,
             driver,
             memory,
-        } = Prepared::new(config, self.engine.process)?;
+        } = Prepared::new(config, self.service.process())?;
         let restart = self.startup.differences(&startup_settings(&config));
-        let (mut setup, mut settings) = translate(&mut config, specs, self.engine.process);
-        // The section `observe` changes only at a restart.
-        settings.value_series = self.observe.value_series;
+        let mut setup = setup_of(&mut config, specs);
         let mut peers = lock(&self.peers);
-        let running = self.runtime.driver().is_some();
+        let running = self.runtime().driver().is_some();
         // Switching gossip on or off takes a restart. Until then it goes on as it was.
         let same_mode =
-            (config.gossip.is_none() && driver.is_some()) == self.runtime.is_standalone();
+            (config.gossip.is_none() && driver.is_some()) == self.runtime().is_standalone();
         // A driver that has not started yet, for lack of rules, starts only if its settings are
         // still those of the start.
         let may_run = same_mode && (running || !restart.contains(&"gossip"));
@@ -215,11 +210,10 @@ impl Member {
             setup.cluster = Some(cluster_of(gossip, &config.runtime, !setup.keep_peers));
         }
         let prepared_in = started.elapsed();
-        let mut applied = self.runtime.reload(setup, |resources, before| {
-            let ruleset = Ruleset::new(Arc::new(config.rules), config.flags, resources);
-            Policy::of(ruleset, settings, Some(before))
-        })?;
-        self.guard.set_token(config.admin_token);
+        let admin_token = config.admin_token.take();
+        let configuration = configuration_of(config, setup, self.service.process());
+        let mut applied = self.limiter().reload(configuration)?;
+        self.guard.set_token(admin_token);
         *peers = next_peers;
         *lock(&self.memory) = memory;
         applied.restart = restart;
@@ -227,29 +221,38 @@ impl Member {
         Ok(applied)
     }
 
-    /// The engine that decides requests.
-    pub fn engine(&self) -> &Arc<Engine> {
-        &self.engine
+    /// The service of the gRPC port.
+    pub fn service(&self) -> &Service {
+        &self.service
+    }
+
+    /// The limiter that decides requests.
+    pub fn limiter(&self) -> &Limiter {
+        self.service.limiter()
+    }
+
+    pub(crate) fn runtime(&self) -> &Runtime<Policy<Responder>> {
+        self.limiter().runtime()
     }
 
     /// A recent snapshot of gossip; `None` if this member counts alone.
     pub fn gossip(&self) -> Option<Arc<DriverSnapshot>> {
-        self.runtime.gossip().map(|driver| driver.snapshot())
+        self.runtime().gossip().map(|driver| driver.snapshot())
     }
 
     /// Whether gossip is running.
     pub fn has_gossip(&self) -> bool {
-        self.runtime.gossip().is_some()
+        self.runtime().gossip().is_some()
     }
 
     /// What the operator should know about the configuration.
     pub fn notices(&self) -> Arc<Vec<String>> {
-        self.runtime.notices()
+        self.runtime().notices()
     }
 
     /// The reloads so far.
     pub fn reloads(&self) -> ReloadRecord {
-        self.runtime.reloads()
+        self.runtime().reloads()
     }
 
     /// Sets the handle that requests reloads. Only the first call counts.
@@ -278,7 +281,10 @@ impl Member {
     /// The bound addresses, with the current one of gossip.
     pub fn addresses(&self) -> Addresses {
         let mut addresses = self.addresses.get().cloned().unwrap_or_default();
-        addresses.gossip = self.runtime.driver().and_then(|driver| driver.local_addr());
+        addresses.gossip = self
+            .runtime()
+            .driver()
+            .and_then(|driver| driver.local_addr());
         addresses
     }
 
@@ -290,11 +296,6 @@ impl Member {
     /// The servers' ports, by name.
     pub fn ports(&self) -> &[(&'static str, View)] {
         self.ports.get().map_or(&[], Vec::as_slice)
-    }
-
-    /// The observer of its decisions.
-    pub fn observer(&self) -> &Arc<Observer> {
-        self.engine.observer()
     }
 
     /// The admin port's conditions of access.
@@ -317,9 +318,9 @@ impl Member {
         limiter: &str,
         domain: Option<&str>,
     ) -> Result<Vec<Reset>, CommandError> {
-        let policy = self.engine.policy();
-        let driver = self.runtime.driver();
-        let controller = self.runtime.controller(driver.as_deref());
+        let policy = self.limiter().policy();
+        let driver = self.runtime().driver();
+        let controller = self.runtime().controller(driver.as_deref());
         controller
             .reset_limiter(policy.rules(), limiter, domain)
             .await
@@ -330,19 +331,19 @@ impl Member {
     /// # Errors
     /// [`CommandError`]; nothing changed.
     pub async fn set_flag(&self, flag: &str, share: Option<Share>) -> Result<Reach, CommandError> {
-        let driver = self.runtime.driver();
-        let controller = self.runtime.controller(driver.as_deref());
+        let driver = self.runtime().driver();
+        let controller = self.runtime().controller(driver.as_deref());
         controller.set_flag(&self.flags(), flag, share).await
     }
 
     /// The declared flags, with their overrides.
     pub fn flags(&self) -> Vec<FlagState> {
-        self.runtime.flags()
+        self.runtime().flags()
     }
 
     /// The time since the start.
     pub fn uptime(&self) -> Duration {
-        self.runtime.uptime()
+        self.runtime().uptime()
     }
 
     /// When it was started.
@@ -352,8 +353,8 @@ impl Member {
 
     /// The member is ready when the runtime is, its addresses are bound and it has its rules.
     pub fn state(&self) -> State {
-        let is_configured = is_configured(self.engine.process, self.engine.policy().rules());
-        match self.runtime.state() {
+        let is_configured = is_configured(self.service.process(), self.limiter().policy().rules());
+        match self.runtime().state() {
             State::Ready if !is_configured || self.addresses.get().is_none() => State::Starting,
             state => state,
         }
@@ -361,17 +362,17 @@ impl Member {
 
     /// Reports [`State::Draining`] from now on.
     pub fn start_draining(&self) {
-        self.runtime.start_draining();
+        self.runtime().start_draining();
     }
 
     /// Flushes logs and traces, and leaves the cluster. Waits for up to `patience`, and then for
     /// the last save of the state file.
     pub fn leave(&self, patience: Duration) {
-        self.observer().drain();
-        if let Some(traces) = self.observer().traces() {
+        self.limiter().denial_queue().write();
+        if let Some(traces) = self.service.traces() {
             traces.end(patience / 2);
         }
-        self.runtime.shutdown(patience);
+        self.runtime().shutdown(patience);
     }
 }
 
@@ -381,28 +382,44 @@ fn is_configured(process: Option<&Process>, rules: &RuleTable) -> bool {
     process.is_none_or(|process| process.options.is_configured(rules.rules().len()))
 }
 
-/// Splits a configuration into the runtime's setup, which has no cluster yet, and the policy's
-/// settings. It takes the notices out of `config`.
-fn translate(
-    config: &mut Config,
-    specs: TableSpecs,
-    process: Option<&'static Process>,
-) -> (Setup, Settings) {
-    let settings = Settings {
-        process,
-        // Counters beyond those of the rules belong to the limits that requests state themselves.
-        overrides: specs.table.len() > config.rules.rules().len(),
-        bounds: config.storage.clone(),
-        answers: config.answers,
-        value_series: config.observe.value_series,
-        forward_auth: config.forward_auth.clone(),
-    };
+/// The runtime's setup, which has no cluster yet. It takes the notices out of `config`.
+fn setup_of(config: &mut Config, specs: TableSpecs) -> Setup {
     let mut setup = Setup::default();
     setup.specs = specs;
     setup.exact_timeout = config.exact_timeout;
     setup.table_bytes = specs::table_bytes(&config.storage);
     setup.notices = std::mem::take(&mut config.notices);
-    (setup, settings)
+    setup
+}
+
+fn configuration_of(
+    config: Config,
+    setup: Setup,
+    process: Option<&'static Process>,
+) -> Configuration<Responder> {
+    let rules = Arc::new(config.rules);
+    let responder = Responder::new(Parts {
+        rules: Arc::clone(&rules),
+        bounds: config.storage,
+        has_overrides: setup.specs.table.len() > rules.rules().len(),
+        answers: config.answers,
+        forward_auth: config.forward_auth,
+        process,
+    });
+    Configuration {
+        rules,
+        flags: config.flags,
+        setup,
+        responder,
+    }
+}
+
+fn samples_of(observe: &Observe) -> Samples {
+    Samples {
+        formatter: observe.values.formatter(),
+        values: ValueCounts::private(observe.value_series),
+        ..Samples::private(observe.sample, true, observe.keys)
+    }
 }
 
 /// The settings that start the driver. Without `with_peers` they have no source of peers, for a
@@ -415,11 +432,10 @@ fn cluster_of(gossip: Gossip, runtime: &config::Runtime, with_peers: bool) -> Cl
     }
 }
 
-/// Creates the observer. A member serves even if it cannot send traces.
-fn observer(observe: &Observe, traces: Option<&config::Traces>) -> Observer {
-    let traces = Traces::start_if_enabled(traces).unwrap_or_else(|error| {
+/// A member serves even if it cannot send traces.
+fn start_traces(traces: Option<&config::Traces>) -> Option<Traces> {
+    Traces::start_if_enabled(traces).unwrap_or_else(|error| {
         tracing::error!(event = "traces_disabled", "no traces are sent: {error}");
         None
-    });
-    Observer::new(observe).tracing_to(traces)
+    })
 }

@@ -12,7 +12,7 @@
 use gabion::specs::TableSpecs;
 use gabion_admit::Plan;
 use gabion_node::LimiterSpec;
-use gabion_rule::{OverrideUnit, RuleIdx, RuleTable};
+use gabion_rule::OverrideUnit;
 use gabion_table::SubSpec;
 use gabion_table::limits::OPEN_LIMIT;
 
@@ -29,18 +29,6 @@ const UNCAPPED: u32 = u32::MAX;
 /// The most keys per unit; 0 disables limit overrides. By default only the table limits them.
 pub fn cardinality(storage: &Storage) -> u32 {
     storage.override_cardinality.unwrap_or(UNCAPPED)
-}
-
-/// Whether overrides are *exact*, which means that each request asks the member that owns its key.
-/// An override has no setting of its own, so it follows the rules. Overrides are exact if there are
-/// rules from envoyproxy/ratelimit's files and all of those are exact, unless that service's global
-/// shadow or quota mode is on, under which exceeding one limit does not by itself deny a request.
-pub(crate) fn are_exact(rules: &RuleTable) -> bool {
-    let exactness = rules.rules().iter().filter_map(|rule| {
-        let entry = rule.reference?;
-        Some(rule.pace == gabion_rule::Pace::Exact && !entry.global_shadow && !entry.global_quota)
-    });
-    exactness.reduce(|all, one| all && one).unwrap_or(false)
 }
 
 /// The fixed window of a unit. A month has 30 days, unless months follow the `calendar`.
@@ -123,11 +111,6 @@ pub(crate) fn unit_of(limit: &RateLimitOverride) -> Option<OverrideUnit> {
     }
 }
 
-/// The index of the sub-table of `unit`, in a table with `rules` rules.
-pub(crate) fn index(rules: usize, unit: OverrideUnit) -> RuleIdx {
-    RuleIdx::try_from(rules + unit.index()).unwrap_or(RuleIdx::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -158,8 +141,8 @@ mod tests {
             assert_eq!(table.identity.short(), limiters[at].short);
             assert_eq!(table.plan.epoch_ns(), limiters[at].epoch_ns);
             assert_eq!(pump.plan.epoch_ns(), limiters[at].epoch_ns);
-            let behind = index(3, OverrideUnit::ALL[at]);
-            assert_eq!(usize::from(behind), 3 + at);
+            assert_eq!(table.identity, OverrideUnit::ALL[at].identity());
+            assert_eq!(OverrideUnit::ALL[at].index(), at);
         }
         assert_eq!(limiters.len(), UNITS);
     }

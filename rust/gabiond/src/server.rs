@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use gabion::runtime::Policy as _;
 use thiserror::Error;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -40,10 +41,8 @@ use crate::json;
 use crate::limits;
 use crate::member::{Addresses, Member, StartError};
 use crate::net::{Bounds, Gate};
-use crate::observe::DRAIN_EVERY;
 use crate::reference::Process;
 use crate::reload::{self, Origin, Reloads};
-use crate::service::Service;
 use crate::systemd;
 use crate::tls::{self, Source, TlsError};
 use crate::xds::Subscription;
@@ -186,7 +185,7 @@ async fn serve(
     let gates = [&mut envoy, &mut admin, &mut json, &mut auth];
     let _files = gates.map(|gate| gate.as_mut()?.take_file());
     let member = Arc::new(Member::start_in(config, process)?);
-    member.runtime.respond_for(&member);
+    member.runtime().respond_for(&member);
     let gates = [&envoy, &admin, &json, &auth].map(Option::as_ref);
     let exporters = crate::reference::Exporters::start(&member);
     announce(&member, gates, ports_file).await?;
@@ -204,7 +203,7 @@ async fn serve(
     let checks = HealthChecks::default();
     let grpc_port = envoy.as_ref().map(Gate::view);
     let grpc = grpc::Server {
-        service: Service::new(Arc::clone(member.engine())),
+        service: member.service().clone(),
         routes: routes(&server, InterceptedService::new(health, checks.clone())),
         settings: server,
         age_grace: process.and_then(|process| process.options.age_grace),
@@ -223,7 +222,7 @@ async fn serve(
     let until = Instant::now() + drain_timeout;
     member.start_draining();
     readiness.update().await;
-    lame_duck::wait(&checks, grpc_port.as_ref(), member.engine(), drain_timeout).await;
+    lame_duck::wait(&checks, grpc_port.as_ref(), member.limiter(), drain_timeout).await;
     stop.send_replace(true);
     end(member, [grpc, json, auth], drain_timeout, until).await;
     exporters.finish().await;
@@ -252,10 +251,10 @@ async fn end(
     drain_timeout: Duration,
     until: Instant,
 ) {
-    // Requests that wait in a queue time out after half of the remaining time. The other half is
+    // Waits in queues and delays end after half of the remaining time. The other half is
     // for handing over to peers the concurrency slots that the last of those requests get.
     let half = until.saturating_duration_since(Instant::now()) / 2;
-    member.engine().owners().close_queues(half);
+    member.service().end_waits_within(half);
     let all = async {
         for server in servers.into_iter().flatten() {
             let _ = server.await;
@@ -288,6 +287,9 @@ fn start_reloads(
     Ok(reloads)
 }
 
+/// How often queued denials are written to the log.
+const DRAIN_EVERY: Duration = Duration::from_millis(100);
+
 /// Periodically logs queued denials and evictions, and less often while there are no denials.
 /// Never returns.
 async fn write_logs(member: Arc<Member>) {
@@ -296,15 +298,19 @@ async fn write_logs(member: Arc<Member>) {
     loop {
         tokio::time::sleep(pause).await;
         let before = logged;
-        (logged, _) = member.observer().denials_logged();
+        logged = member.limiter().denial_queue().logged();
         pause = if logged == before {
             (pause + DRAIN_EVERY).min(QUIET_DRAIN_EVERY)
         } else {
             DRAIN_EVERY
         };
-        member.observer().drain();
-        if let Some(counters) = member.engine().policy().counters() {
-            member.runtime.engine().warnings.report_evictions(counters);
+        member.limiter().denial_queue().write();
+        if let Some(counters) = &member.limiter().policy().ruleset().counters {
+            member
+                .runtime()
+                .engine()
+                .warnings
+                .report_evictions(counters);
         }
     }
 }
@@ -411,7 +417,7 @@ async fn announce(
         address_or_off(addresses.envoy.as_ref()),
         address_or_off(addresses.admin.as_ref()),
         address_or_off(addresses.gossip.as_ref()),
-        member.engine().policy().rules().rules().len(),
+        member.limiter().policy().rules().rules().len(),
         address_or_off(addresses.json.as_ref()),
         address_or_off(forward_auth.as_ref()),
     );

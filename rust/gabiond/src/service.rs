@@ -1,21 +1,13 @@
-//! The service behind all ports. It rejects invalid calls, and admits a request whose decision
-//! panics.
+//! The service behind all ports. It rejects invalid calls, has the limiter decide the others, and
+//! admits a request whose decision panics. It also traces and times each call.
 //!
-//! The [`Engine`] is synchronous, and answers most calls at once. This module adds the waiting for
-//! the two kinds that it cannot: a *parked* request, which waits in a queue or for the owner of an
-//! exact key and is then decided again, and a request that releases a slot or refunds hits. Only
-//! those get a future. It also traces and times each call.
-//!
-//! The gRPC port enters through `Service::call`, and the two HTTP ports through
-//! `Service::decide_async`. A *slot* is what an admitted request holds while it runs, as under a
-//! concurrency limit. An *exact* key is counted by one member, its owner, which *grants* quota to
-//! the other members' requests.
-//!
-//! An `Open` is the state that a call keeps between its attempts, and its `flight` says what the
-//! request waits for and holds. To *fail open* is to admit a request that could not be decided,
-//! which is counted by its cause.
+//! Most calls are answered at once. Only the others get a future, from the module `waiting`. The
+//! gRPC port enters through `Service::call`, and the two HTTP ports through
+//! `Service::decide_async`.
 
-use std::future::Future;
+mod abandonment;
+mod waiting;
+
 use std::mem::take;
 use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -23,61 +15,141 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use axum::http::HeaderMap;
-use futures_util::future::{BoxFuture, FutureExt as _};
 use gabion::in_flight::LeaseId;
+use gabion::remote::{Attempt, Caller, Outcome, Pending, Verdict};
+use gabion_pipeline::stats::Cause;
+use tokio::sync::watch;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-use crate::abandonment::Abandonment;
-use crate::answer::uniform;
-use crate::engine::{Engine, Open, gives_back, time_until};
+use crate::answer::{Answer, uniform};
 use crate::grpc::deadline;
+use crate::leases::{self, gives_back};
+use crate::limits::DESCRIPTORS_MAX;
 use crate::protocol::{Code, RateLimitRequest, RateLimitResponse, RateLimitService};
-use crate::{observe, reference};
-use gabion_pipeline::stats::Cause;
-
-/// The response to a parked request. Dropping it returns the request's grants.
-pub(crate) type Waiting = BoxFuture<'static, RateLimitResponse>;
+use crate::reference::{self, Process};
+use crate::responder::{Limiter, Responder};
+use crate::traces::{self, Traces};
+use crate::translate::bytes_of;
+use abandonment::Abandonment;
+use waiting::Unanswered;
+pub(crate) use waiting::Waiting;
 
 /// What measures a call until it is answered: its trace span, and the timer for
 /// envoyproxy/ratelimit's response times. The timer records when it is dropped.
 struct Timing {
-    span: Option<observe::Call>,
+    span: Option<traces::Call>,
     timer: Option<reference::Call>,
 }
 
-/// Exposes an [`Engine`] over gRPC.
-#[derive(Clone, Debug)]
+/// What the services of all ports share.
+struct Shared {
+    limiter: Limiter,
+    traces: Option<Traces>,
+    process: Option<&'static Process>,
+    /// When all delays end. It is set once the member stops.
+    delays_end: watch::Sender<Option<Instant>>,
+}
+
+/// Answers the calls of one port.
+#[derive(Clone)]
 pub struct Service {
-    engine: Arc<Engine>,
+    shared: Arc<Shared>,
+    caller: Caller,
+}
+
+/// The settings to change when a request is not counted.
+pub(crate) fn remedy(cause: Cause) -> Option<&'static str> {
+    Some(match cause {
+        // `Doorkeeper` is a new key's first request in a full table, which may not evict yet.
+        Cause::TableFull | Cause::Doorkeeper => {
+            "raise the rule's cardinality if it has one, or storage.table_bytes. GET /rules shows \
+             which rule is full"
+        }
+        Cause::TooManyDescriptors => "remove storage.max_descriptor_count",
+        Cause::KeyTooLong => "remove storage.max_key_bytes",
+        Cause::OverrideIgnored => {
+            "it has no unit, or storage.override_cardinality is 0. The configured rules apply"
+        }
+        Cause::TooLarge => {
+            "it exceeds server.max_request_bytes, storage.max_descriptor_bytes or 4096 \
+             descriptors. Raise the setting or send less"
+        }
+        _ => return None,
+    })
+}
+
+/// The outcome of a call that no rule has decided.
+#[cold]
+fn without_rules(response: RateLimitResponse) -> Outcome<Answer> {
+    Outcome::Decided(Verdict {
+        is_denied: response.overall_code() == Code::OverLimit,
+        response: response.into(),
+        delay: None,
+        is_partial: false,
+    })
 }
 
 impl Service {
-    /// Serves `engine`.
-    pub fn new(engine: Arc<Engine>) -> Self {
-        Self { engine }
+    /// The service of the gRPC port.
+    pub(crate) fn new(
+        limiter: Limiter,
+        traces: Option<Traces>,
+        process: Option<&'static Process>,
+    ) -> Self {
+        let shared = Shared {
+            limiter,
+            traces,
+            process,
+            delays_end: watch::Sender::new(None),
+        };
+        Self {
+            shared: Arc::new(shared),
+            caller: Caller::Envoy,
+        }
     }
 
-    /// Decides one request from this member's counts, without asking the owners of exact keys. It
-    /// neither takes nor releases slots.
-    ///
-    /// # Errors
-    /// The request has no domain or no descriptors.
-    pub fn decide(&self, request: &RateLimitRequest) -> Result<RateLimitResponse, &'static str> {
-        self.validate(request)?;
-        Ok(self.answer(request, None))
+    /// A service with the same limiter, for the callers of another port.
+    pub(crate) fn for_caller(&self, caller: Caller) -> Self {
+        let shared = Arc::clone(&self.shared);
+        Self { shared, caller }
+    }
+
+    #[inline]
+    pub(crate) fn limiter(&self) -> &Limiter {
+        &self.shared.limiter
+    }
+
+    /// The exporter of traces, if calls are traced.
+    #[inline]
+    pub(crate) fn traces(&self) -> Option<&Traces> {
+        self.shared.traces.as_ref()
+    }
+
+    /// The settings from envoyproxy/ratelimit's environment variables, if those are in use.
+    pub(crate) fn process(&self) -> Option<&'static Process> {
+        self.shared.process
+    }
+
+    /// Decides one request from this member's counts, without any wait. It asks no owner of an
+    /// exact key, and neither takes nor releases slots.
+    pub fn answer(&self, request: &RateLimitRequest) -> RateLimitResponse {
+        match self.attempt(request, None) {
+            Outcome::Decided(verdict) => verdict.response.response,
+            Outcome::Parked { .. } => self.admit(request.descriptors.len()),
+        }
     }
 
     /// Starts the span of an HTTP call, if calls are traced.
-    pub(crate) fn trace(&self, name: &'static str, headers: &HeaderMap) -> Option<observe::Call> {
-        Some(self.engine.observer().traces()?.begin_named(name, headers))
+    pub(crate) fn trace(&self, name: &'static str, headers: &HeaderMap) -> Option<traces::Call> {
+        Some(self.traces()?.begin_named(name, headers))
     }
 
-    /// Decides the request of an HTTP call, and ends its span.
+    /// Decides the request of an HTTP call, and ends its span. Such a call has no deadline.
     pub(crate) async fn decide_async(
         &self,
         request: RateLimitRequest,
-        span: Option<observe::Call>,
+        span: Option<traces::Call>,
     ) -> Result<RateLimitResponse, &'static str> {
         if let Err(why) = self.validate(&request) {
             if let Some(span) = span {
@@ -94,98 +166,22 @@ impl Service {
         }
     }
 
-    /// Decides a valid request, and waits if it is parked.
+    /// Decides a valid request, and waits if it must.
     async fn answer_async(
         &self,
-        request: RateLimitRequest,
+        mut request: RateLimitRequest,
         deadline: Option<Instant>,
-        span: Option<observe::Call>,
+        span: Option<traces::Call>,
     ) -> RateLimitResponse {
-        let mut open = Open::default();
-        let answer = self.answer(&request, Some(&mut open));
-        if open.flight.is_parked() {
-            // Logs a warning if the caller leaves while its request waits, unless it is disarmed.
-            let abandonment = Abandonment::watch(&self.engine);
-            let timing = Timing { span, timer: None };
-            let answer = self.park(open, request, deadline, timing).await;
-            abandonment.disarm();
-            return answer;
-        }
-        if let Some(span) = span {
-            span.end(&request, Ok(&answer));
-        }
-        answer
-    }
-
-    /// Decides a request that releases a slot or refunds hits. The release or refund must take
-    /// effect even if the caller leaves, so this runs in a task of its own. The metadata field
-    /// `slots_unknown` counts the releases that changed nothing.
-    #[cold]
-    fn take_back(
-        &self,
-        request: RateLimitRequest,
-        deadline: Option<Instant>,
-        timing: Timing,
-    ) -> Waiting {
-        let Timing { span, timer } = timing;
-        let service = self.clone();
-        let descriptors = request.descriptors.len();
-        self.detach(descriptors, async move {
-            let unknown = service.engine.take_back(&request, deadline).await;
-            let mut answer = service.answer_async(request, deadline, span).await;
-            if unknown > 0 {
-                let fields = &mut answer.dynamic_metadata.get_or_insert_default().fields;
-                fields.insert("slots_unknown".to_owned(), unknown.into());
-            }
-            drop(timer);
-            answer
-        })
-    }
-
-    /// Runs a decision in its own task, so that it finishes even if the caller leaves.
-    fn detach(
-        &self,
-        descriptors: usize,
-        decision: impl Future<Output = RateLimitResponse> + Send + 'static,
-    ) -> Waiting {
-        let service = self.clone();
-        let task = tokio::spawn(decision);
-        task.map(move |answer| answer.unwrap_or_else(|_| service.admit(descriptors)))
-            .boxed()
-    }
-
-    /// Takes back a slot whose id never reached the caller. See [`Engine::revoke`].
-    pub(crate) fn revoke(&self, id: LeaseId) {
-        self.engine.revoke(id);
-    }
-
-    /// Rejects a request without a domain or descriptors. That counts as failing open, since Envoy
-    /// admits a request whose call has failed.
-    #[inline]
-    fn validate(&self, request: &RateLimitRequest) -> Result<(), &'static str> {
-        if request.domain.is_empty() {
-            self.engine.fail_open(Cause::NoDomain, 1);
-            return Err("the request has no domain");
-        }
-        if request.descriptors.is_empty() {
-            self.engine.fail_open(Cause::NoDescriptors, 1);
-            return Err("the request has no descriptors");
-        }
-        Ok(())
-    }
-
-    /// Makes one attempt to decide a request, and admits it after a panic. Only with `open` can the
-    /// request take slots or be parked. The response to a parked request is a placeholder.
-    fn answer(&self, request: &RateLimitRequest, open: Option<&mut Open>) -> RateLimitResponse {
-        let answer = catch_unwind(AssertUnwindSafe(|| self.engine.answer_in(request, open)));
-        answer.unwrap_or_else(|_panic| self.admit(request.descriptors.len()))
-    }
-
-    /// The response after a panic.
-    #[cold]
-    fn admit(&self, descriptors: usize) -> RateLimitResponse {
-        self.engine.fail_open(Cause::Internal, 1);
-        uniform(Code::Ok, descriptors)
+        let timing = Timing { span, timer: None };
+        let waiting = match self.begin(&mut request, || deadline, timing) {
+            ControlFlow::Continue(response) => return response,
+            ControlFlow::Break(waiting) => waiting,
+        };
+        let abandonment = Abandonment::watch(self.limiter().policy().rules());
+        let response = waiting.await;
+        abandonment.disarm();
+        response
     }
 
     /// Decides and traces one gRPC call. `Continue` has the result, if it is known at once. `Break`
@@ -195,68 +191,157 @@ impl Service {
         metadata: &MetadataMap,
         request: &mut RateLimitRequest,
     ) -> ControlFlow<Waiting, Result<RateLimitResponse, Status>> {
-        let timer = reference::Call::start(self.engine.process.and_then(|p| p.stats.as_ref()));
-        let traces = self.engine.observer().traces();
-        let span = traces.map(|traces| traces.begin(metadata));
-        let valid = self.validate(request);
-        // `gives_back` is true of a release or a refund. `deadline` is the caller's gRPC timeout.
-        if valid.is_ok() && gives_back(request) {
-            let timing = Timing { span, timer };
+        let stats = self.process().and_then(|process| process.stats.as_ref());
+        let timing = Timing {
+            timer: reference::Call::start(stats),
+            span: self.traces().map(|traces| traces.begin(metadata)),
+        };
+        if let Err(why) = self.validate(request) {
+            if let Some(span) = timing.span {
+                span.end(request, Err(why));
+            }
+            return ControlFlow::Continue(Err(Status::invalid_argument(why)));
+        }
+        if gives_back(request) {
             return ControlFlow::Break(self.take_back(take(request), deadline(metadata), timing));
         }
-        let mut open = Open::default();
-        let answer = match valid {
-            Ok(()) => Ok(self.answer(request, Some(&mut open))),
-            Err(why) => Err(why),
-        };
-        if open.flight.is_parked() {
-            let timing = Timing { span, timer };
-            return ControlFlow::Break(self.park(open, take(request), deadline(metadata), timing));
-        }
-        if let Some(span) = span {
-            span.end(request, answer.as_ref().map_err(|refused| *refused));
-        }
-        ControlFlow::Continue(answer.map_err(Status::invalid_argument))
+        self.begin(request, || deadline(metadata), timing)
+            .map_continue(Ok)
     }
 
-    /// Waits and decides a parked request again, until it is no longer parked.
-    #[cold]
-    fn park(
+    /// Makes the first attempt of a valid request. The result is as for [`Service::call`].
+    #[inline(always)]
+    fn begin(
         &self,
-        mut open: Open,
-        request: RateLimitRequest,
-        deadline: Option<Instant>,
+        request: &mut RateLimitRequest,
+        deadline: impl FnOnce() -> Option<Instant>,
         timing: Timing,
-    ) -> Waiting {
-        let Timing { span, timer } = timing;
-        let service = self.clone();
-        let descriptors = request.descriptors.len();
-        let has_overdraft = open.has_overdraft;
-        let decision = async move {
-            let answer = loop {
-                let wait = open
-                    .flight
-                    .wait(service.engine.owners(), time_until(deadline));
-                if AssertUnwindSafe(wait).catch_unwind().await.is_err() {
-                    break service.admit(descriptors);
+    ) -> ControlFlow<Waiting, RateLimitResponse> {
+        let mut pending = Pending::default();
+        match self.attempt(request, Some(&mut pending)) {
+            Outcome::Decided(Verdict {
+                response: answer,
+                delay: None,
+                is_partial: false,
+                ..
+            }) => {
+                if let Some(span) = timing.span {
+                    span.end(request, Ok(&answer.response));
                 }
-                let answer = service.answer(&request, Some(&mut open));
-                if !open.flight.is_parked() {
-                    break answer;
-                }
-            };
-            if let Some(span) = span {
-                span.end(&request, Ok(&answer));
+                ControlFlow::Continue(answer.response)
             }
-            drop(timer);
-            answer
-        };
-        if !has_overdraft {
-            return decision.boxed();
+            outcome => {
+                let call = Unanswered {
+                    request: take(request),
+                    pending,
+                    outcome,
+                    deadline: deadline(),
+                };
+                ControlFlow::Break(self.suspend(call, timing))
+            }
         }
-        // A rule with overdraft records a cost whatever the verdict, since the work may be done
-        // already. The decision must therefore finish even if the caller leaves.
-        self.detach(descriptors, decision)
+    }
+
+    /// Makes one attempt to decide a request, and admits it after a panic. Only with `pending` can
+    /// the request take slots or be parked.
+    #[inline(never)]
+    fn attempt(
+        &self,
+        request: &RateLimitRequest,
+        pending: Option<&mut Pending>,
+    ) -> Outcome<Answer> {
+        let outcome = catch_unwind(AssertUnwindSafe(|| {
+            let limiter = self.limiter();
+            limiter.attempt(|attempt, responder| self.decide(attempt, responder, request, pending))
+        }));
+        outcome.unwrap_or_else(|_panic| without_rules(self.admit(request.descriptors.len())))
+    }
+
+    #[inline(always)]
+    fn decide(
+        &self,
+        attempt: Attempt<'_, '_>,
+        responder: &Responder,
+        request: &RateLimitRequest,
+        mut pending: Option<&mut Pending>,
+    ) -> Outcome<Answer> {
+        let limiter = self.limiter();
+        let descriptors = &request.descriptors;
+        // A resumed request is translated again, and must not be counted twice.
+        let is_first = pending.as_ref().is_none_or(|pending| !pending.is_resumed());
+        if is_first {
+            limiter.tally().descriptors.add(descriptors.len() as u64);
+        }
+        // With too many descriptors, the response has no statuses, so that it stays small.
+        if descriptors.len() > DESCRIPTORS_MAX as usize {
+            return without_rules(self.deny_too_large(responder, 0));
+        }
+        if bytes_of(descriptors) > responder.bounds.max_descriptor_bytes {
+            return without_rules(self.deny_too_large(responder, descriptors.len()));
+        }
+        let fail_open = |cause| {
+            if is_first {
+                self.fail_open(cause);
+            }
+        };
+        let formatter = &limiter.samples().formatter;
+        let mut outcome = responder.with_call(request, self.caller, fail_open, |call| {
+            attempt.decide(call, pending.as_deref_mut(), |findings| {
+                responder.answer(request, findings, formatter)
+            })
+        });
+        if let (Outcome::Decided(verdict), Some(pending)) = (&mut outcome, pending)
+            && !verdict.is_partial
+        {
+            let answer = &mut verdict.response;
+            if let Some(queued) = pending.queued() {
+                responder.report_queue(queued, &mut answer.response);
+            }
+            if let Some(held) = pending.take_held() {
+                leases::keep(limiter, self.caller, held, answer);
+            }
+        }
+        outcome
+    }
+
+    /// Takes back a slot whose id never reached the caller, at no cost.
+    pub(crate) fn revoke(&self, id: LeaseId) {
+        self.limiter().engine().end_own_lease(id, Some(0));
+    }
+
+    /// Counts a request or a descriptor that could not be limited, and logs a throttled warning.
+    fn fail_open(&self, cause: Cause) {
+        self.limiter().engine().warnings.fail_open(cause, 1);
+    }
+
+    /// Rejects a request without a domain or descriptors. That counts as failing open, since Envoy
+    /// admits a request whose call has failed.
+    #[inline]
+    fn validate(&self, request: &RateLimitRequest) -> Result<(), &'static str> {
+        if request.domain.is_empty() {
+            self.fail_open(Cause::NoDomain);
+            return Err("the request has no domain");
+        }
+        if request.descriptors.is_empty() {
+            self.fail_open(Cause::NoDescriptors);
+            return Err("the request has no descriptors");
+        }
+        Ok(())
+    }
+
+    /// The response after a panic.
+    #[cold]
+    fn admit(&self, descriptors: usize) -> RateLimitResponse {
+        self.fail_open(Cause::Internal);
+        uniform(Code::Ok, descriptors)
+    }
+
+    /// Denies a request that is too large to evaluate, with that many statuses.
+    #[cold]
+    fn deny_too_large(&self, responder: &Responder, statuses: usize) -> RateLimitResponse {
+        self.fail_open(Cause::TooLarge);
+        self.limiter().tally().denied.add(1);
+        responder.too_large(statuses)
     }
 
     /// Whether the caller may be Envoy. Its own client sends no user agent, its other client is
@@ -281,14 +366,14 @@ impl Service {
         length: usize,
         limit: usize,
     ) -> Result<RateLimitResponse, Status> {
-        if let Some(traces) = self.engine.observer().traces() {
+        if let Some(traces) = self.traces() {
             traces.begin(metadata).refuse("the message is too large");
         }
         if Self::is_envoy(metadata) {
             // The message was not decoded, so the response has no status for any descriptor.
-            return Ok(self.engine.deny_too_large(&self.engine.policy(), 0));
+            return Ok(self.deny_too_large(self.limiter().policy().responder(), 0));
         }
-        self.engine.fail_open(Cause::TooLarge, 1);
+        self.fail_open(Cause::TooLarge);
         Err(Status::out_of_range(format!(
             "message length too large: found {length} bytes, the limit is {limit} bytes"
         )))

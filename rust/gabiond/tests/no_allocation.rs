@@ -3,22 +3,14 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
-use std::sync::Arc;
+use std::time::SystemTime;
 
-use gabion_admin::control::Registry;
-use gabion_driver::{ClusterClock, monotonic_ns};
-use gabion_rule::policy::parse_limits;
-use gabion_rule::{KeyHasher, Order, RuleTable, limiter_name};
-use gabion_server::config::{Answers, Observe, Storage, When};
-use gabion_server::engine::Engine;
-use gabion_server::observe::Observer;
-use gabion_server::overrides;
-use gabion_server::policy::{Policy, PolicyParts};
+use gabion_server::config::{Config, Variables};
+use gabion_server::member::Member;
 use gabion_server::protocol::{
     Code, RateLimitDescriptor, RateLimitOverride, RateLimitRequest, RateLimitUnit, descriptor,
     request,
 };
-use gabion_table::{SubSpec, Table};
 
 thread_local! {
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
@@ -44,7 +36,8 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-fn engine() -> Engine {
+/// A member that samples every decision and logs every denial.
+fn member() -> Member {
     let rules = "limits:\n\
         - {name: a, domain: d, rate: 1000r/h, descriptors: [{key: k}], metric_values: [k]}\n\
         - {name: b, domain: d, rate: 90r/s, burst: 900, descriptors: [{key: k}]}\n\
@@ -68,55 +61,25 @@ fn engine() -> Engine {
         attributes:\n  ip: {client_address: {trusted_proxies: [127.0.0.1], ipv6_prefix: 64}}\n  \
         id: {capture: {from: path, pattern: \"/a/{}/*\"}}\n  \
         group: {lookup: {from: id, values: {one: acme, two: umbrella}}}\n";
-    let read = parse_limits("test", rules).unwrap();
-    let orders = Arc::<Registry>::default();
-    let limiter = limiter_name("d", "e");
-    orders.take(Order::Era { limiter, era: 7 });
-    let rules = RuleTable::with_attributes(read.rules, &read.attributes).unwrap();
-    let mut subs: Vec<SubSpec> = rules.rules().iter().map(SubSpec::of).collect();
-    subs.extend(overrides::table_specs(100));
-    let counters = Arc::new(Table::private(1 << 20, &subs).unwrap());
-    let bounds = Storage {
-        table_bytes: 1 << 20,
-        override_cardinality: None,
-        max_descriptor_count: 8,
-        max_descriptor_bytes: 4_096,
-        max_key_bytes: 4_096,
-    };
-    let parts = PolicyParts {
-        rules: Arc::new(rules),
-        hasher: KeyHasher::new([7; 16]),
-        counters: Some(counters),
-        overrides: true,
-        bounds,
-        answers: Answers {
-            headers: When::Off,
-            metadata: When::Off,
-            ..Answers::default()
-        },
-        flags: read.flags,
-        orders,
-        value_series: 100,
-    };
-    // Sample every decision and log every denial.
-    let observe = Observe {
-        sample: 1,
-        denials_per_second: 1_000,
-        ..Observe::default()
-    };
+    let settings = "response_headers: off\ndynamic_metadata: off\nobserve: {sample: 1}\n\
+                    log: {denials: 1000}\nstorage: {table_bytes: 4MiB}\n";
+    let config = Config::parse("test", &format!("{settings}{rules}"), &Variables::default());
+    let mut config = config.unwrap();
     // The clock starts on the hour, so that no window ends during a test.
-    let offset = 3_600_000_000_000 * 490_000 - i64::try_from(monotonic_ns()).unwrap();
-    Engine::new(
-        Policy::new(parts, None),
-        Arc::new(ClusterClock::with_offset(offset)),
-    )
-    .watched_by(Arc::new(Observer::new(&observe)))
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap();
+    config.runtime.clock_ahead_ns = (3_600 - now.as_secs() % 3_600) * 1_000_000_000;
+    let member = Member::start(config).unwrap();
+    // A thread's first decision allocates the buffers that it then keeps.
+    member
+        .service()
+        .answer(&request("d", vec![descriptor(&[("k", "first")])]));
+    member
 }
 
 /// The number of allocations that one decision makes.
-fn allocations(engine: &Engine, request: &RateLimitRequest, expected: Code) -> u64 {
+fn allocations(member: &Member, request: &RateLimitRequest, expected: Code) -> u64 {
     let before = ALLOCATIONS.with(Cell::get);
-    let answer = engine.answer(request);
+    let answer = member.service().answer(request);
     let after = ALLOCATIONS.with(Cell::get);
     assert_eq!(answer.overall_code(), expected);
     after - before
@@ -124,8 +87,7 @@ fn allocations(engine: &Engine, request: &RateLimitRequest, expected: Code) -> u
 
 #[test]
 fn an_answer_allocates_its_statuses_and_nothing_else() {
-    let engine = engine();
-    drop(engine.policy()); // a thread's first access allocates a slot that it then keeps
+    let member = member();
     let many: Vec<_> = (0..8)
         .map(|i| descriptor(&[("k", &i.to_string())]))
         .collect();
@@ -139,12 +101,15 @@ fn an_answer_allocates_its_statuses_and_nothing_else() {
         (request("d", many), Code::Ok),
     ];
     for (request, expected) in &requests {
-        assert_eq!(allocations(&engine, request, *expected), 1, "{request:?}");
+        assert_eq!(allocations(&member, request, *expected), 1, "{request:?}");
     }
+    // A reset raises the rule's generation, which changes how its keys are hashed.
+    let reset = member.reset_limiter("e", None);
+    gabion_testkit::wait::block_on(reset).unwrap();
     for n in 0..20 {
         let value = n.to_string();
         let flagged = request("d", vec![descriptor(&[("flagged", &value)])]);
-        assert_eq!(allocations(&engine, &flagged, Code::Ok), 1);
+        assert_eq!(allocations(&member, &flagged, Code::Ok), 1);
     }
     let own = |hits: u32| {
         let limit = RateLimitOverride {
@@ -158,9 +123,9 @@ fn an_answer_allocates_its_statuses_and_nothing_else() {
         request("d", vec![own])
     };
     for expected in [Code::Ok, Code::Ok, Code::OverLimit, Code::OverLimit] {
-        assert_eq!(allocations(&engine, &own(2), expected), 1);
+        assert_eq!(allocations(&member, &own(2), expected), 1);
     }
-    assert_eq!(allocations(&engine, &own(0), Code::OverLimit), 1);
+    assert_eq!(allocations(&member, &own(0), Code::OverLimit), 1);
     let tight = request("d", vec![descriptor(&[("tight", "x")])]);
     for expected in [
         Code::Ok,
@@ -169,20 +134,19 @@ fn an_answer_allocates_its_statuses_and_nothing_else() {
         Code::OverLimit,
         Code::OverLimit,
     ] {
-        assert_eq!(allocations(&engine, &tight, expected), 1);
+        assert_eq!(allocations(&member, &tight, expected), 1);
     }
-    let sampled: u64 = engine.observer().latency().read().0.iter().sum();
+    let sampled: u64 = member.limiter().samples().latency.read().0.iter().sum();
     assert!(sampled >= 9, "{sampled}: all of these were sampled");
     assert!(
-        engine.observer().denials_logged().0 >= 2,
+        member.limiter().denial_queue().logged() >= 2,
         "and denials noted"
     );
 }
 
 #[test]
 fn a_policy_with_everything_in_it_allocates_no_more() {
-    let engine = engine();
-    drop(engine.policy());
+    let member = member();
     let (mut applied, mut denied) = (0, 0);
     for n in 0..200u32 {
         let path = ["/a/one/x?q", "/a/two/y", "/b/z/c", "/skip/it", "/else"][n as usize % 5];
@@ -199,7 +163,7 @@ fn a_policy_with_everything_in_it_allocates_no_more() {
         ];
         let asked = request("d", vec![descriptor(&entries)]);
         let before = ALLOCATIONS.with(Cell::get);
-        let answer = engine.answer(&asked);
+        let answer = member.service().answer(&asked);
         assert_eq!(ALLOCATIONS.with(Cell::get) - before, 1, "{asked:?}");
         applied += u32::from(answer.statuses[0].current_limit.is_some());
         denied += u32::from(answer.overall_code() == Code::OverLimit);

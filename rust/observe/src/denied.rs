@@ -1,6 +1,6 @@
 //! Records that a rule has denied a request, so that operators can see who is being limited.
 //!
-//! The host of the limiter calls `Denial::record` after the decision. The denial goes to the table
+//! The recorder calls `Denial::record` after the decision. The denial goes to the table
 //! of denied keys, which the admin API lists and peers replicate, and to the member's history of
 //! the last day. A rule with `ban` blocks a key for some time once it has denied it. The decision
 //! has already begun such a ban, and this file reports it as an event.
@@ -21,8 +21,8 @@ use gabion_table::denied::DeniedKeys;
 
 use crate::events::{self, Event, Events, Kind};
 use crate::history::Occasion;
-use crate::masking::{Disclosure, Name};
-use crate::sampling::text::Text;
+use crate::masking::Name;
+use crate::overrides::override_unit_at;
 use crate::seal::seal;
 
 /// The `tracing` target under which this module was released, and by which users filter logs.
@@ -40,47 +40,34 @@ pub fn memory_bound(rules: &RuleTable) -> (u64, u64) {
 }
 
 /// A denial, or one that a dry run reports.
-pub struct Denial<'a> {
+pub(crate) struct Denial<'a> {
     /// The rule's verdict.
-    pub finding: Finding<'a>,
-    /// The id of its counters, if the limit came with the request (a *limit override*) instead of
-    /// from a rule.
-    pub override_name: Option<u64>,
+    pub(crate) finding: Finding<'a>,
+    /// The client, if an operator's ban of its network caused the denial.
+    pub(crate) banned_client: Option<Client>,
     /// Whether peers learn of it, which they do not for a rule that is local to this member.
-    pub is_shared: bool,
+    pub(crate) is_shared: bool,
     /// Cluster time.
-    pub now_ns: u64,
+    pub(crate) now_ns: u64,
 }
 
 impl Denial<'_> {
-    /// Adds it to `keys`, and logs a ban that it starts. `text` gives the key's text if that may be
-    /// kept, and is called only while the table lacks it, or for a new ban. Allocates only to log.
-    pub fn record(&self, keys: &DeniedKeys, rules: &impl Rules, text: &dyn Fn() -> Option<Text>) {
-        self.record_with(keys, rules, None, None, &|| {
-            Some(Name {
-                text: text()?,
-                disclosure: Disclosure::Masked,
-                is_secret: false,
-            })
-        });
-    }
-
-    /// As [`Denial::record`]. With `events`, the denial also enters the history, and a ban goes to
-    /// the webhook as well as the log. `key_name` gives the key's text and how to mask it.
-    /// `banned_client` is the client, if an operator's ban of its network caused the denial.
+    /// Adds it to `keys`, and logs a ban that it starts. With `events`, the denial also enters the
+    /// history, and a ban goes to the webhook as well as the log. `key_name` gives the key's text
+    /// if that may be kept, and is called only while a table lacks the text, or for a new ban.
     #[inline(never)]
-    pub fn record_with(
+    pub(crate) fn record(
         &self,
         keys: &DeniedKeys,
         rules: &impl Rules,
         events: Option<&Events>,
-        banned_client: Option<Client>,
         key_name: &dyn Fn() -> Option<Name>,
     ) {
         let check = self.finding.check;
         let table = rules.table();
         // The id by which all members know the rule's counters.
-        let Some(name) = table.counter_name(check.rule).or(self.override_name) else {
+        let of_override = || Some(override_unit_at(table, check.rule)?.identity().short());
+        let Some(name) = table.counter_name(check.rule).or_else(of_override) else {
             return;
         };
         // The table files a key under a *scope*. That includes the rule's reset generation, a
@@ -102,7 +89,7 @@ impl Denial<'_> {
                 now_ns: self.now_ns,
                 name: key_name,
             };
-            let network = banned_client.map(Client::network);
+            let network = self.banned_client.map(Client::network);
             events
                 .history()
                 .note_denial(occasion, self.finding, network);

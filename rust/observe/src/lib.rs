@@ -12,11 +12,12 @@
 //!    counter of a limit override.
 //! 3. [`masking`] and [`seal`] keep those secrets out of logs, pages and gossip. [`causes`],
 //!    [`cost`], [`unmatched`] and [`zero_hits`] explain requests that were not limited as meant.
-//! 4. [`history`] remembers the last day, and its [`timeline`] the totals of that day. [`recorder`]
-//!    connects samples to the active rules.
+//! 4. [`history`] remembers the last day, and its [`timeline`] the totals of that day. [`values`]
+//!    counts verdicts by value, and [`verdict_log`] logs them.
 //! 5. [`billing`] remembers who was a customer.
 //! 6. [`events`] logs and posts what has happened. It owns the history and the customers' names.
 //! 7. [`denied`] records a denial in the history, and the start of a ban as an event.
+//! 8. [`recorder`] is what a request path calls. It passes a decision to all the others.
 
 #![forbid(unsafe_code)]
 
@@ -36,5 +37,7 @@ pub mod seal;
 mod stages;
 pub mod timeline;
 pub mod unmatched;
+pub mod values;
+pub mod verdict_log;
 mod words;
 pub mod zero_hits;

@@ -10,6 +10,12 @@ use gabion_table::{Mem, Table};
 /// The domain under which limit overrides are reported.
 pub const OVERRIDE_DOMAIN: &str = "(overrides)";
 
+/// The unit of the limit overrides that are counted at an index; `None` for the index of a rule.
+pub fn override_unit_at(table: &gabion_rule::RuleTable, index: RuleIdx) -> Option<OverrideUnit> {
+    let position = usize::from(index).checked_sub(table.rules().len())?;
+    OverrideUnit::ALL.get(position).copied()
+}
+
 /// A descriptor that brings its own limit.
 pub struct Override<'o> {
     /// The limit's unit.

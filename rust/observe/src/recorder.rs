@@ -1,72 +1,236 @@
-//! Lets `Samples` record a denial, although the rules and the table of denied keys belong to a
-//! crate above this crate.
+//! Records decisions for operators, in the same way in every adapter.
 //!
-//! `Samples` has a limiter's settings for observing keys: whether it tracks them, and how their
-//! text is shown. The place to record a denial is `gabion::runtime::Ruleset`, which this crate
-//! cannot import. The trait `DenialRecorder` inverts that dependency, so that the released method
-//! `Samples::record_denial` can still take a ruleset.
+//! An adapter builds a [`Recorder`] off its fast path, when a decision is sampled, denied or
+//! delayed, or when a rule has `notify` or `metric_values`. Counters hold only the hash of a key,
+//! so the recorder asks the [`Request`] for a key's text, and only when something needs that text.
 
-use std::ops::Deref;
+use std::sync::Arc;
 
-use gabion_pipeline::clients::Client;
-use gabion_pipeline::{Entry, Finding};
+use gabion_pipeline::bans::BanState;
+use gabion_pipeline::caller::Caller;
+use gabion_pipeline::stats::Said;
+use gabion_pipeline::{Check, Entry, Finding, Rules, Store};
+use gabion_rule::{CounterIdentity, Key, RuleIdx, RuleTable};
 
+use crate::denied::Denial;
+use crate::events::{Decided, Events};
+use crate::history::Occasion;
 use crate::masking::Name;
-use crate::sampling::Samples;
+use crate::overrides::override_unit_at;
+use crate::sampling::text::Formatter;
+use crate::sampling::{KeySample, Samples};
 
-/// Rules that have a place for their denied keys, such as `gabion::runtime::Ruleset`.
-pub trait DenialRecorder {
-    /// Records a denial if `samples` tracks keys, or if its rule bans them.
-    ///
-    /// `denial` is the rule's verdict. If the request brought its own limit (a *limit override*),
-    /// there is no rule to name the counters, so their id comes with it. `banned_client` is set if
-    /// a ban of the client's network has caused the denial. `entries` are the names and values that
-    /// make up the key.
-    fn record_denial(
-        &self,
-        samples: &Samples,
-        banned_client: Option<Client>,
-        denial: (Finding<'_>, Option<u64>),
-        entries: &[Entry<'_>],
-        now_ns: u64,
-    );
+/// The request that a [`Recorder`] describes.
+pub trait Request: Store {
+    /// Calls `read` with the names and values that were hashed into the key of `check`.
+    fn read_key<T>(&self, check: &Check, read: impl FnOnce(&[Entry<'_>]) -> T) -> Option<T>;
+
+    /// The key of `check` as text, with the setting that says how to mask that text.
+    fn key_name(&self, check: &Check, formatter: &Formatter) -> Option<Name> {
+        self.read_key(check, |entries| {
+            let (text, _hash) = formatter.entries(entries.iter().copied());
+            Name {
+                text,
+                disclosure: formatter.disclosure,
+                is_secret: false,
+            }
+        })
+    }
+
+    /// Fills in `caller` with every address that a ban would be compared with, and with the
+    /// addresses that proxies have forwarded.
+    fn describe_client(&self, checks: &[Check], caller: &mut Caller);
 }
 
-/// [`Samples::record_denial`] was released with a concrete type, so it must go on accepting a
-/// pointer to that type, such as an `Arc`.
-impl<P: Deref<Target: DenialRecorder>> DenialRecorder for P {
-    fn record_denial(
-        &self,
-        samples: &Samples,
-        banned_client: Option<Client>,
-        denial: (Finding<'_>, Option<u64>),
-        entries: &[Entry<'_>],
-        now_ns: u64,
-    ) {
-        P::Target::record_denial(self, samples, banned_client, denial, entries, now_ns);
+/// Which denials an adapter records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Denials {
+    /// Only the denials of rules with `ban`, which cannot work without them.
+    OfBans,
+    /// Every denial is in the list of denied keys.
+    Listed,
+    /// Every denial is also counted in the list of the busiest keys, and not only a sample.
+    ListedAndRanked,
+}
+
+/// The longest delay that a rule asks of a request.
+#[derive(Clone, Copy)]
+pub struct Delayed<'d> {
+    /// The rule.
+    pub rule: RuleIdx,
+    /// The request's key under that rule.
+    pub key: Key,
+    /// Formats the key.
+    pub name: &'d dyn Fn() -> Option<Name>,
+    /// The length of the delay.
+    pub delay_ms: u64,
+    /// False for a dry run, which only reports the delay.
+    pub is_enforced: bool,
+    /// Cluster time.
+    pub now_ns: u64,
+}
+
+/// Records the decision of one request. It neither locks nor allocates, except to log a ban.
+pub struct Recorder<'r, P, R> {
+    /// The active rules with their counters.
+    pub policy: &'r P,
+    /// The table of `policy`, which an event keeps until the event is logged.
+    pub table: &'r Arc<RuleTable>,
+    /// The request.
+    pub request: &'r R,
+    /// Turns keys into text.
+    pub formatter: &'r Formatter,
+    /// `None` in an nginx that serves neither metrics nor the admin API.
+    pub samples: Option<&'r Samples>,
+    /// The member's events and history.
+    pub events: Option<&'r Events>,
+    /// Which denials are recorded.
+    pub denials: Denials,
+    /// Whether the text of a denied or delayed key is kept. A rule with `ban` keeps the text in any
+    /// case, because the event of a ban names its key.
+    pub keeps_texts: bool,
+}
+
+/// The identity of the counters at an index. The units of limit overrides follow the rules.
+fn identity_at(table: &RuleTable, index: RuleIdx) -> Option<CounterIdentity> {
+    match override_unit_at(table, index) {
+        Some(unit) => Some(unit.identity()),
+        None => table.identities().get(usize::from(index)).copied(),
     }
 }
 
-impl Samples {
-    /// Records a denial if keys are tracked, or if its rule bans them. `denial` is the rule's
-    /// verdict, with the id of the counters if the request brought its own limit.
-    pub fn record_denial(
-        &self,
-        ruleset: &impl DenialRecorder,
-        denial: (Finding<'_>, Option<u64>),
-        entries: &[Entry<'_>],
-        now_ns: u64,
-    ) {
-        ruleset.record_denial(self, None, denial, entries, now_ns);
-    }
+/// Whether a finding needs [`Recorder::rule_options`].
+#[inline(always)]
+pub fn has_options(table: &RuleTable, check: &Check) -> bool {
+    let rule = table.rule(check.rule);
+    check.notifies || rule.is_some_and(|rule| !rule.metric_values.is_empty())
+}
 
-    /// Formats a key's entries as text, together with the setting that says how to mask it.
-    pub fn name(&self, entries: &[Entry<'_>]) -> Name {
-        let (text, _) = self.formatter.entries(entries.iter().copied());
-        Name {
-            text,
-            disclosure: self.formatter.disclosure,
-            is_secret: false,
+impl<P: Rules + Store, R: Request> Recorder<'_, P, R> {
+    /// Records the client of a sampled request. The history lists the busiest networks from that,
+    /// and the admin API warns before a ban would hit a proxy.
+    pub fn client(&self, checks: &[Check]) {
+        if let (Some(samples), Some(events)) = (self.samples, self.events) {
+            let describe = |caller: &mut Caller| self.request.describe_client(checks, caller);
+            events
+                .history()
+                .note_client(samples, checks.iter(), describe);
         }
+    }
+
+    /// Counts a key for the list of the busiest keys, if its decision `is_sampled` or every denial
+    /// is ranked.
+    pub fn key(&self, finding: Finding<'_>, is_sampled: bool) {
+        let Some(samples) = self.samples else {
+            return;
+        };
+        let Some(keys) = &samples.keys else {
+            return;
+        };
+        // A dry run's denial is over the limit too.
+        let is_over = finding.said() != Said::Allowed;
+        let weight = if is_over && self.denials == Denials::ListedAndRanked {
+            1
+        } else if is_sampled {
+            samples.every
+        } else {
+            return;
+        };
+        let check = finding.check;
+        let Some(identity) = identity_at(self.table, check.rule) else {
+            return;
+        };
+        let sample = KeySample {
+            identity: &identity,
+            key: check.key,
+            generation: self.policy.generation(check.rule),
+            hits: check.hits,
+            limit: finding.charge.verdict.reading.limit,
+            over: is_over,
+            weight,
+        };
+        keys.record(&sample, gabion_driver::monotonic_ns(), || {
+            self.key_name(check)
+                .map(|name| name.text)
+                .unwrap_or_default()
+        });
+    }
+
+    /// Records a denial, or the denial that a dry run reports, for the list of denied keys, for
+    /// bans and for the history.
+    pub fn denial(&self, finding: Finding<'_>, now_ns: u64) {
+        let check = finding.check;
+        let has_ban = check.ban != BanState::Off;
+        if self.denials == Denials::OfBans && !has_ban {
+            return;
+        }
+        let counters = self.request.counters(check.zone);
+        let Some(keys) = counters.and_then(|counters| counters.denied_keys()) else {
+            return;
+        };
+        let denial = Denial {
+            finding,
+            is_shared: self.request.is_shared(check),
+            banned_client: check.banned_client(self.request, now_ns),
+            now_ns,
+        };
+        denial.record(keys, self.policy, self.events, &|| {
+            if self.keeps_texts || has_ban {
+                self.key_name(check)
+            } else {
+                None
+            }
+        });
+    }
+
+    /// Records a delay in the history.
+    #[cold]
+    pub fn delay(&self, delayed: Delayed<'_>) {
+        let Some(events) = self.events else {
+            return;
+        };
+        let occasion = Occasion {
+            rules: self.table,
+            rule: delayed.rule,
+            key: delayed.key,
+            now_ns: delayed.now_ns,
+            name: if self.keeps_texts {
+                delayed.name
+            } else {
+                &|| None
+            },
+        };
+        let history = events.history();
+        history.note_delay(occasion, delayed.is_enforced, delayed.delay_ms);
+    }
+
+    /// Serves a rule's `notify` and `metric_values`. `is_withheld` says that the request was
+    /// denied, so that its hits were not charged.
+    #[cold]
+    pub fn rule_options(&self, finding: Finding<'_>, is_withheld: bool, now_ns: u64) {
+        let check = finding.check;
+        if check.notifies
+            && let Some(events) = self.events
+        {
+            let decided = Decided {
+                rules: self.table,
+                finding,
+                now_ns,
+                name: Some(&|| self.key_name(check)),
+            };
+            events.notify(decided, self.policy);
+        }
+        if let (Some(samples), Some(rule)) = (self.samples, self.table.rule(check.rule))
+            && !rule.metric_values.is_empty()
+        {
+            let outcome = crate::values::Outcome::of(finding, is_withheld);
+            self.request.read_key(check, |key| {
+                samples.values.add(rule, key, outcome, self.formatter);
+            });
+        }
+    }
+
+    fn key_name(&self, check: &Check) -> Option<Name> {
+        self.request.key_name(check, self.formatter)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Reading the clock twice and formatting a key would slow every request down, so only one decision
 //! in `every` is measured. A host calls `is_due` before a decision. If that returns true, it
-//! records the duration in `latency`, and each rule's key with `record_key`. A sampled key is
+//! records the duration in `latency`, and passes the findings to the recorder. A sampled key is
 //! weighted by `every`, so that the counts estimate all requests.
 //!
 //! Recording never locks or allocates, and several processes can share the memory.
@@ -13,10 +13,9 @@ mod latency;
 mod sampler;
 pub mod text;
 
-use gabion_pipeline::stats::Said;
-use gabion_pipeline::{Entry, Finding, Rules};
 use gabion_table::RawMem;
 
+use crate::values::{SERIES_DEFAULT, ValueCounts};
 pub use keys::{HALF_LIFE_S, KEY_RULES, KEYS_PER_RULE, KeySample, KeySketches, KeyUse, TopKeys};
 pub use latency::{BOUNDS_NS, Latency};
 pub use sampler::is_due;
@@ -35,6 +34,8 @@ pub struct Samples {
     pub latency: Latency,
     /// The busiest keys, if they are tracked.
     pub keys: Option<KeySketches>,
+    /// The verdicts of rules with `metric_values`. These count every decision, and not a sample.
+    pub values: ValueCounts,
 }
 
 impl Samples {
@@ -48,6 +49,7 @@ impl Samples {
             formatter: text::Formatter::new(values_shown),
             latency: Latency::default(),
             keys: memory.and_then(Result::ok).map(KeySketches::new),
+            values: ValueCounts::private(SERIES_DEFAULT),
         }
     }
 
@@ -55,23 +57,5 @@ impl Samples {
     /// is not sampled if values are hashed.
     pub fn lists_networks(&self) -> bool {
         self.keys.is_some() && self.formatter.shows_values()
-    }
-
-    /// Records the key under which one rule has decided a sampled request. `entries` are the names
-    /// and values that make up the key.
-    pub fn record_key(&self, rules: &impl Rules, found: Finding<'_>, entries: &[Entry<'_>]) {
-        let Some(keys) = &self.keys else { return };
-        let sample = KeySample {
-            identity: &rules.table().identities()[usize::from(found.check.rule)],
-            key: found.check.key,
-            generation: rules.generation(found.check.rule),
-            hits: found.check.hits,
-            limit: found.charge.verdict.reading.limit,
-            // This includes the requests that a dry run would have denied.
-            over: found.said() != Said::Allowed,
-            weight: self.every,
-        };
-        let text = || self.formatter.entries(entries.iter().copied()).0;
-        keys.record(&sample, gabion_driver::monotonic_ns(), text);
     }
 }

@@ -33,6 +33,10 @@ pub(crate) enum All<'r> {
     Listed(&'r [Entry<'r>]),
     #[cfg_attr(not(feature = "exact"), allow(dead_code))] // only a proxy has these
     Framed(&'r dyn Frame),
+    /// The request's first descriptor has them. This descriptor only repeats some, and may lack the
+    /// forwarded header, so it must not name the client.
+    #[cfg_attr(not(feature = "exact"), allow(dead_code))] // only a remote call has these
+    InFirst,
 }
 
 /// A proxy's request, with the values that its rules have read and derived so far.
@@ -59,6 +63,7 @@ impl<'r> All<'r> {
         match self {
             All::Listed(entries) => entries,
             All::Framed(frame) => frame.entries(),
+            All::InFirst => &[],
         }
     }
 }

@@ -10,6 +10,7 @@
 //!   policy.
 
 use std::hint::cold_path;
+use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::{Duration, Instant};
@@ -20,31 +21,30 @@ use gabion_admin::metrics::Scrape;
 use gabion_observe::events::Event;
 use gabion_observe::sampling::{Samples, is_due};
 use gabion_observe::unmatched::Sender;
+use gabion_observe::values::ValueCounts;
 use gabion_rule::Rule;
 use gabion_support::sync::lock;
 use serde_json::Value;
 
 use super::admission::Reservations;
 use super::attributes::Attributes;
-use super::clock::CpuCounter;
+use super::decider::{Decider, Reporter};
 use super::decision::Decision;
-use super::policy::{Labels, Policy};
-use super::request::{Listed, Reporter, Request};
+use super::policy::Policy;
+use super::request::{Listed, Request};
 use super::run::{AsyncContext, OpenRequest};
 use super::settings::{Loaded, Loader, Settings, Source};
-use super::workers::{Turn, Workers};
-use crate::runtime::{Adapter, Applied, Error, Options, Runtime, Throttle, blocking};
+use super::workers::Turn;
+use crate::runtime::{Adapter, Applied, Error, Options, Runtime, blocking};
 use gabion_pipeline::Entry;
 use gabion_pipeline::stats::Cause;
 
 /// The most rules, and the most peers, that get metric series of their own.
 const SERIES_MAX: usize = 512;
 
+/// A [`Decider`], to which it dereferences, with the means of loading its policy.
 pub(crate) struct Inner {
-    pub(super) runtime: Runtime<Policy>,
-    workers: Workers,
-    /// What describes decisions: the rules' names, the samples and the state of warnings.
-    pub(super) reporter: Reporter,
+    decider: Decider<Policy>,
     /// Locked for the whole of a reload.
     config: Mutex<Config>,
     /// The policy that the limiter's [`Instance`] implementation describes. That trait returns
@@ -54,6 +54,15 @@ pub(crate) struct Inner {
     pub(super) follower: OnceLock<mpsc::Sender<ReloadRequest>>,
     /// `None` in a proxy, which ends all its requests before it stops.
     pub(super) reservations: Option<Reservations>,
+}
+
+impl Deref for Inner {
+    type Target = Decider<Policy>;
+
+    #[inline(always)]
+    fn deref(&self) -> &Decider<Policy> {
+        &self.decider
+    }
 }
 
 struct Config {
@@ -93,41 +102,28 @@ impl Inner {
         sender: Sender,
     ) -> Result<Self, Error> {
         let (rules, setup) = loaded;
-        let labels = Labels::default();
         options.remedy.get_or_insert(remedy);
-        options.hides_values = !samples.formatter.shows_values();
-        let runtime = Runtime::start(options, setup, |resources| {
-            Policy::new(rules, &labels, resources, None)
+        let reporter = Reporter::new(samples, sender);
+        let decider = Decider::start(options, setup, reporter, |reporter, resources| {
+            Policy::new(rules, resources, None).labelled_in(&reporter.labels)
         })?;
-        let inner = Inner {
-            runtime,
-            workers: Workers::closed(),
-            reporter: Reporter {
-                labels,
-                samples,
-                sender,
-                // The CPU's cycle counter saves reads of the system clock between decisions that
-                // follow each other closely. A proxy's thread decides too seldom to gain from it.
-                cpu_counter: (sender == Sender::Program).then(CpuCounter::new),
-                local_checks: Throttle::new(),
-            },
+        decider.flush_for_timeline();
+        Ok(Inner {
+            decider,
             config: Mutex::new(Config { settings, loader }),
             lent: OnceLock::new(),
             follower: OnceLock::new(),
             reservations: None,
-        };
-        // Peers can ask for this member's busiest keys, which come from the samples.
-        inner.runtime.answer_from(&inner.reporter.samples);
-        // The console's chart must first collect the requests that the workers have counted.
-        inner.runtime.feed_timeline(inner.workers.flusher());
-        inner.open_workers();
-        Ok(inner)
+        })
     }
 
     /// Runs one decision on the thread's worker.
     #[inline(always)]
     pub(crate) fn with_worker<T>(&self, decide: impl FnOnce(&mut Turn<'_>) -> T) -> T {
-        self.workers.with(self.runtime.engine(), decide)
+        self.decider.with_turn(
+            #[inline(always)]
+            |turn, _| decide(turn),
+        )
     }
 
     /// Decides a request on the thread's worker. `context` is `None` for a synchronous check. A
@@ -204,16 +200,6 @@ impl Inner {
         Some(Instant::now())
     }
 
-    /// Adds the requests that the workers have counted to the shared totals, which metrics read.
-    pub(crate) fn flush(&self) {
-        self.workers.flush(&self.runtime.engine().warnings.tally);
-    }
-
-    /// Gives the workers the active policy.
-    fn open_workers(&self) {
-        self.workers.set(Some(&self.runtime.engine().policy()));
-    }
-
     /// The files of the policy, and the loader that reads it again.
     pub(super) fn origin(&self) -> (Vec<PathBuf>, Option<Loader>) {
         let config = lock(&self.config);
@@ -269,14 +255,9 @@ impl Inner {
 
     fn activate(&self, loaded: Loaded) -> Result<Applied, Error> {
         let (rules, setup) = loaded;
-        // Workers cache the policy where the engine cannot see it. While they are closed, decisions
-        // go through the engine, which can wait for them when it moves the counters.
-        self.workers.set(None);
-        let applied = self.runtime.reload(setup, |resources, before| {
-            Policy::new(rules, &self.reporter.labels, resources, Some(before))
-        });
-        self.open_workers();
-        applied
+        self.decider.activate(setup, |resources, before| {
+            Policy::new(rules, resources, Some(before)).labelled_in(&self.reporter.labels)
+        })
     }
 
     /// Reads the active policy again from where it came.
@@ -317,6 +298,10 @@ impl Adapter for Inner {
 
     fn samples(&self) -> Option<&Samples> {
         Some(&self.reporter.samples).filter(|samples| samples.keys.is_some())
+    }
+
+    fn value_counts(&self) -> &ValueCounts {
+        &self.reporter.samples.values
     }
 
     fn scrape(self: &Arc<Self>, view: &impl Instance) -> Scrape {

@@ -10,14 +10,16 @@
 //! - The [`Labels`], which have the name and the response texts of each rule. Decisions borrow
 //!   them, and a caller may keep a decision across a reload.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 
 use gabion_admit::Plan;
 use gabion_admit::headers::RuleText;
+use gabion_observe::overrides::override_unit_at;
 use gabion_pipeline::run::Sole;
+use gabion_pipeline::{Check, Summary};
 use gabion_rule::policy::FlagSpec;
-use gabion_rule::{Denial, Rule, RuleIdx, RuleTable};
+use gabion_rule::{Denial, Mode, Overdraft, OverrideUnit, Pace, Rule, RuleIdx, RuleTable};
 
 use super::domain::Domain;
 use crate::http_request::{Field, Needs};
@@ -39,11 +41,13 @@ pub(super) struct Rules {
     pub(super) domain: String,
     /// For each domain of a proxy, the attributes (named values) to read from a request.
     pub(super) needs: Arc<BTreeMap<String, Needs>>,
-    /// The arithmetic of each rule's window or token bucket.
+    /// The arithmetic of each rule's window or token bucket. Any further plans are those of
+    /// limit overrides, one for each unit.
     pub(super) plans: Vec<Plan>,
 }
 
-/// The active configuration. `plans`, `states` and `labels` are in the order of the rules.
+/// The active configuration. `plans`, `states` and `labels` are in the order of the rules. In
+/// `plans` and `states`, the units of limit overrides follow the rules.
 pub(crate) struct Policy {
     pub(super) ruleset: Ruleset,
     pub(super) domain: String,
@@ -64,6 +68,24 @@ pub(crate) struct Policy {
     /// request must be matched again once its status is known.
     #[cfg_attr(not(feature = "exact"), allow(dead_code))]
     pub(super) tests_status: bool,
+    /// Whether a request may have to wait for a queue or an owner, or may hold a slot.
+    pub(super) may_park: bool,
+    /// Whether any exact rule is charged after the response. A request then keeps its grant until
+    /// the response is reported.
+    #[cfg_attr(not(feature = "exact"), allow(dead_code))]
+    pub(super) holds_grants: bool,
+    /// Whether any rule comes from envoyproxy/ratelimit's files, which cannot state `overdraft`.
+    #[cfg_attr(not(feature = "exact"), allow(dead_code))]
+    pub(super) infers_overdraft: bool,
+    /// Whether limit overrides ask the owners of their keys, as exact rules do.
+    has_exact_overrides: bool,
+}
+
+/// The longest time for which a rule with `delay` holds an admitted request back.
+#[derive(Clone, Copy)]
+pub(super) struct LongestDelay<'d> {
+    pub(super) check: &'d Check,
+    pub(super) ns: u64,
 }
 
 /// What a rule keeps over reloads.
@@ -76,6 +98,8 @@ pub(super) struct RuleState {
     of_workers: OnceLock<Box<[OnceLock<Arc<RuleStats>>]>>,
     /// Throttles the rule's denial log.
     pub(super) denials: Gate,
+    #[cfg(feature = "exact")]
+    pub(super) budget: super::remote::BudgetUse,
 }
 
 impl RuleState {
@@ -99,17 +123,25 @@ impl RuleState {
 impl Policy {
     /// Binds rules to the counters in `resources`. A rule takes over the state of the rule with its
     /// domain and name in `before`, the policy that this one replaces.
-    pub(super) fn new(
-        rules: Rules,
-        labels: &Labels,
-        resources: Resources,
-        before: Option<&Policy>,
-    ) -> Self {
+    pub(super) fn new(rules: Rules, resources: Resources, before: Option<&Policy>) -> Self {
         let ruleset = Ruleset::new(rules.table, rules.flags, resources);
         let table = &*ruleset.rules;
         let needs = rules.needs.iter();
         let sources = table.sources().iter();
+        let mut states = ruleset.inherit(before.map(|before| (&before.ruleset, &*before.states)));
+        let has_overrides = rules.plans.len() > table.rules().len();
+        if has_overrides {
+            let kept = before.map(|before| &before.states[before.ruleset.rules.rules().len()..]);
+            states.extend_from_slice(kept.unwrap_or_default());
+            states.resize_with(rules.plans.len(), Arc::default);
+        }
+        let has_exact_overrides = has_overrides && are_overrides_exact(table);
+        let mut overdrafts = table.rules().iter().map(|rule| rule.overdraft);
         Self {
+            may_park: table.may_park() || has_exact_overrides,
+            holds_grants: crate::exact::holds_grants(table),
+            infers_overdraft: overdrafts.any(|overdraft| overdraft == Overdraft::Reference),
+            has_exact_overrides,
             tests_status: tests_status(table),
             sole: sole_rule(table, &rules.domain),
             domain: rules.domain,
@@ -120,10 +152,55 @@ impl Policy {
                 .filter_map(|name| Field::named(str::from_utf8(name).ok()?))
                 .collect(),
             plans: rules.plans,
-            states: ruleset.inherit(before.map(|before| (&before.ruleset, &*before.states))),
-            labels: labels.intern(ruleset.rules.rules()),
+            states,
+            labels: Vec::new(),
             ruleset,
         }
+    }
+
+    /// Adds the rules to `labels`, so that a [`crate::Decision`] can name them.
+    pub(super) fn labelled_in(mut self, labels: &Labels) -> Self {
+        self.labels = labels.intern(self.ruleset.rules.rules());
+        self
+    }
+
+    /// The index of the counters for the limit overrides of a unit, if the table has such counters.
+    #[cfg(feature = "exact")]
+    pub(super) fn override_index(&self, unit: OverrideUnit) -> Option<RuleIdx> {
+        let index = self.ruleset.rules.rules().len() + unit.index();
+        self.plans.get(index)?;
+        index.try_into().ok()
+    }
+
+    /// The number by which members name the counters of a rule or a limit override; `None` unless
+    /// those counters are exact.
+    pub(super) fn exact_name(&self, index: RuleIdx) -> Option<u64> {
+        let table = &self.ruleset.rules;
+        match override_unit_at(table, index) {
+            Some(unit) if self.has_exact_overrides => Some(unit.identity().short()),
+            Some(_) => None,
+            None => table.exact_name(index),
+        }
+    }
+
+    /// `None` if no enforced rule delays the request. A refund or the charge for a response is no
+    /// request, and is never delayed.
+    pub(super) fn longest_delay<'s>(&self, summary: &Summary<'s>) -> Option<LongestDelay<'s>> {
+        let delays = summary.findings().filter_map(|finding| {
+            let check = finding.check;
+            if check.mode != Mode::Enforce || check.is_passive() {
+                return None;
+            }
+            let undelayed = self.ruleset.rules.delay(check.rule)?;
+            let ns = finding.delay_ns(&self.plans[usize::from(check.rule)], undelayed);
+            (ns > 0).then_some(LongestDelay { check, ns })
+        });
+        delays.max_by_key(|delay| delay.ns)
+    }
+
+    #[inline]
+    pub(super) fn state(&self, rule: RuleIdx) -> &RuleState {
+        &self.states[usize::from(rule)]
     }
 
     /// Whether any network is banned or exempt.
@@ -180,6 +257,25 @@ fn tests_status(table: &RuleTable) -> bool {
         || derived.any(|attribute| attribute.derivation.inputs().any(|name| name == "status"))
 }
 
+/// Whether limit overrides are exact. An override has no setting of its own, so it follows the
+/// rules. Overrides are exact if there are rules from envoyproxy/ratelimit's files and all of those
+/// are exact, unless that service's global shadow or quota mode is on, under which exceeding one
+/// limit does not by itself deny a request.
+fn are_overrides_exact(rules: &RuleTable) -> bool {
+    let exactness = rules.rules().iter().filter_map(|rule| {
+        let entry = rule.reference?;
+        Some(rule.pace == Pace::Exact && !entry.global_shadow && !entry.global_quota)
+    });
+    exactness.reduce(|all, one| all && one).unwrap_or(false)
+}
+
+impl AsRef<Policy> for Policy {
+    #[inline(always)]
+    fn as_ref(&self) -> &Policy {
+        self
+    }
+}
+
 impl runtime::Policy for Policy {
     fn ruleset(&self) -> &Ruleset {
         &self.ruleset
@@ -194,6 +290,15 @@ impl runtime::Policy for Policy {
         state.map(|state| state.counts()).unwrap_or_default()
     }
 
+    fn overrides(&self) -> &[OverrideUnit] {
+        &OverrideUnit::ALL[..self.plans.len() - self.ruleset.rules.rules().len()]
+    }
+
+    fn exact_names(&self) -> BTreeSet<u64> {
+        let indices = (0..=RuleIdx::MAX).take(self.plans.len());
+        indices.filter_map(|index| self.exact_name(index)).collect()
+    }
+
     /// The same configuration and statistics, on another counter table.
     fn moved_to(&self, resources: Resources) -> Self {
         Self {
@@ -205,7 +310,7 @@ impl runtime::Policy for Policy {
             plans: self.plans.clone(),
             states: self.states.clone(),
             labels: self.labels.clone(),
-            tests_status: self.tests_status,
+            ..*self
         }
     }
 }

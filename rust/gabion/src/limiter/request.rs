@@ -17,25 +17,23 @@ use std::time::Instant;
 
 use gabion_admin::preview::{Answer, Previewed, Skip, explain};
 use gabion_admit::headers::Families;
-use gabion_observe::history::Occasion;
-use gabion_observe::recorder::DenialRecorder as _;
-use gabion_observe::sampling::Samples;
-use gabion_observe::unmatched::Sender;
+use gabion_observe::recorder::{self, Delayed, Recorder, has_options};
+use gabion_observe::verdict_log::{Subject, VerdictLine};
 use gabion_pipeline::caller::Caller;
 use gabion_pipeline::clients::{Client, counts_by_address, counts_by_forwarded, forwarded_in_key};
 use gabion_pipeline::lifecycle::{Catalog, Host};
 use gabion_rule::queue::Tenant;
-use gabion_rule::{Dropped, Matching, Mode, Rule, RuleIdx, RuleTable, Scan};
+use gabion_rule::{Dropped, Matching, Rule, RuleIdx, RuleTable, Scan};
 use gabion_table::RawMem;
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;
 use serde_json::Value;
 
 use super::attributes::{All, Attributes, Frame};
-use super::clock::CpuCounter;
+use super::decider::Reporter;
 use super::decision::Decision;
-use super::policy::{Labels, Policy};
-use crate::runtime::{Counters, OwnWords, Ruleset, Take, Throttle, VerdictLine};
+use super::policy::{Labels, LongestDelay, Policy};
+use crate::runtime::{Counters, Ruleset};
 use gabion_pipeline::bans::Ban;
 use gabion_pipeline::stats::Said;
 use gabion_pipeline::{
@@ -44,19 +42,6 @@ use gabion_pipeline::{
 
 /// The most lines per second that a rule with `log` writes.
 const DENIALS_PER_SECOND: u16 = 10;
-
-/// What a limiter needs to describe its decisions. It outlives reloads.
-pub(super) struct Reporter {
-    /// The names and response texts of all rules so far, which decisions borrow.
-    pub(super) labels: Labels,
-    pub(super) samples: Samples,
-    /// Whether a program or a proxy makes the requests, for the warning about unmatched ones.
-    pub(super) sender: Sender,
-    /// Throttles the warnings about synchronous checks under rules that need to wait.
-    pub(super) local_checks: Throttle,
-    /// `None` if decisions read the system clock.
-    pub(super) cpu_counter: Option<CpuCounter>,
-}
 
 /// One request under one policy.
 pub(super) struct Request<'r> {
@@ -149,130 +134,156 @@ impl Request<'_> {
     /// For each descriptor, the entries that may have the client's address: all its attributes, or
     /// its `pairs` if it has only those.
     pub(super) fn client_descriptors(&self) -> impl Iterator<Item = &[Entry<'_>]> + Clone {
-        self.descriptors
-            .iter()
-            .map(|descriptor| match descriptor.all.entries() {
-                [] => descriptor.pairs.unwrap_or_default(),
-                all => all,
-            })
+        self.descriptors.iter().map(
+            |descriptor| match (descriptor.all, descriptor.all.entries()) {
+                (All::InFirst, _) => &[],
+                (_, []) => descriptor.pairs.unwrap_or_default(),
+                (_, all) => all,
+            },
+        )
     }
 
     /// The attributes that the rule of `check` was matched against.
     pub(super) fn descriptor(&self, check: &Check) -> Option<Descriptor<'_>> {
         let attributes = self.descriptors.get(check.descriptor)?;
-        match self.policy.ruleset.rules.rule(check.rule)?.matching {
-            Matching::Request => Some(Descriptor(attributes.all.entries())),
+        match self.policy.ruleset.rules.rule(check.rule) {
+            Some(rule) if rule.matching == Matching::Request => {
+                Some(Descriptor(attributes.all.entries()))
+            }
             _ => attributes.pairs.map(Descriptor),
         }
     }
 
-    /// Calls `f` with the names and values that were hashed into a check's key. A proxy's `Frame`
-    /// has derived them already, and otherwise they are derived again from the descriptor.
-    pub(super) fn with_key<T>(
-        &self,
-        check: &Check,
-        f: impl FnOnce(&[Entry<'_>]) -> T,
-    ) -> Option<T> {
-        Some(match self.descriptors.get(check.descriptor)?.all {
-            All::Framed(frame) => f(&frame.key(check.rule)),
-            All::Listed(_) => {
-                let table = self.policy.ruleset.table();
-                self.descriptor(check)?.with_key(table, check.rule, f)
-            }
-        })
+    #[inline]
+    pub(super) fn recorder<'a>(&'a self, reporter: &'a Reporter) -> Recorder<'a, Ruleset, Self> {
+        let ruleset = &self.policy.ruleset;
+        let samples = &reporter.samples;
+        Recorder {
+            policy: ruleset,
+            table: &ruleset.rules,
+            request: self,
+            formatter: &samples.formatter,
+            samples: Some(samples),
+            events: Some(&ruleset.events),
+            denials: reporter.denials(),
+            keeps_texts: samples.keys.is_some(),
+        }
     }
 
     /// Records the client, the keys and the time of a sampled request that is admitted.
     #[cold]
     #[inline(never)]
-    pub(super) fn sample(&self, batch: &Batch, samples: &Samples, started: Instant) {
-        self.sample_client(&batch.checks, samples);
+    pub(super) fn sample(&self, batch: &Batch, reporter: &Reporter, started: Instant) {
+        self.sample_client(&batch.checks, reporter);
+        let recorder = self.recorder(reporter);
         for finding in batch.findings() {
-            self.with_key(finding.check, |key| {
-                samples.record_key(&self.policy.ruleset, finding, key);
-            });
+            recorder.key(finding, self.is_sampled());
         }
-        samples.latency.record(started.elapsed());
+        reporter.samples.latency.record(started.elapsed());
     }
 
-    /// Records a finding if the request is sampled, or the rule has denied it or would have in a
-    /// dry run. Also reports any `notify` threshold, a share of the limit at which the rule raises
-    /// an event.
+    #[inline(never)]
+    pub(super) fn sample_client(&self, checks: &[Check], reporter: &Reporter) {
+        self.recorder(reporter).client(checks);
+    }
+
+    /// Records whatever is notable about a finding. `is_withheld` says that the request's hits were
+    /// not charged.
     #[inline(always)]
-    pub(super) fn observe(&self, finding: Finding<'_>, samples: &Samples, now_ns: u64) {
+    pub(super) fn observe(
+        &self,
+        reporter: &Reporter,
+        finding: Finding<'_>,
+        is_withheld: bool,
+        now_ns: u64,
+    ) {
         if self.is_sampled() || finding.said() != Said::Allowed {
-            self.record(finding, samples, now_ns);
+            self.record(reporter, finding, now_ns);
         }
-        if finding.check.notifies {
-            self.notify(finding, samples, now_ns);
+        if has_options(&self.policy.ruleset.rules, finding.check) {
+            self.recorder(reporter)
+                .rule_options(finding, is_withheld, now_ns);
+        }
+    }
+
+    /// Records a sampled or denied key, and logs a denial.
+    #[inline(never)]
+    fn record(&self, reporter: &Reporter, finding: Finding<'_>, now_ns: u64) {
+        let recorder = self.recorder(reporter);
+        recorder.key(finding, self.is_sampled());
+        if finding.said() == Said::Allowed {
+            return;
+        }
+        recorder.denial(finding, now_ns);
+        let rule = finding.check.rule;
+        let throttle = &self.policy.state(rule).denials;
+        if let Some(queue) = &reporter.denial_queue {
+            queue.push(throttle, now_ns, || self.log_line(reporter, finding));
+        } else if recorder
+            .table
+            .rule(rule)
+            .is_some_and(|rule| rule.log.is_some())
+            && let Some(suppressed) = throttle.pass(now_ns, DENIALS_PER_SECOND)
+            && let Some(line) = self.log_line(reporter, finding)
+        {
+            line.log_denial(suppressed);
         }
     }
 
     #[cold]
-    fn notify(&self, finding: Finding<'_>, samples: &Samples, now_ns: u64) {
-        let ruleset = &self.policy.ruleset;
-        let name = &|| self.with_key(finding.check, |key| samples.name(key));
-        ruleset.notify(finding, now_ns, Some(name));
-    }
-
-    /// Records a sampled or denied key, and logs a denial by a rule that has `log`.
-    #[inline(never)]
-    fn record(&self, finding: Finding<'_>, samples: &Samples, now_ns: u64) {
+    pub(super) fn log_line(
+        &self,
+        reporter: &Reporter,
+        finding: Finding<'_>,
+    ) -> Option<VerdictLine> {
         let check = finding.check;
-        let ruleset = &self.policy.ruleset;
-        let table = ruleset.table();
-        let Some(rule) = table.rule(check.rule) else {
-            return;
-        };
-        let verdict = finding.charge.verdict;
-        let said = finding.said();
-        self.with_key(check, |key| {
-            if self.is_sampled() {
-                samples.record_key(ruleset, finding, key);
-            }
-            if said == Said::Allowed {
-                return;
-            }
-            // This is set only if a ban of the client's network has caused the denial. `None` below
-            // says that the check has no limit override, which only gabiond's requests can bring.
-            let client = check.banned_client(self, now_ns);
-            ruleset.record_denial(samples, client, (finding, None), key, now_ns);
-            let Some(line) = &rule.log else {
-                return;
+        let domain = self.descriptors.get(check.descriptor)?.domain;
+        recorder::Request::read_key(self, check, |key| {
+            let subject = Subject {
+                table: &self.policy.ruleset.rules,
+                finding,
+                key,
+                domain: domain.unwrap_or_default(),
             };
-            let gate = &self.policy.states[usize::from(check.rule)].denials;
-            let Some(suppressed) = gate.pass(now_ns, DENIALS_PER_SECOND) else {
-                return;
-            };
-            let values = |take: &mut Take<'_>| {
-                if let Some(descriptor) = self.descriptor(check) {
-                    descriptor.log_values(table, check.rule, take);
-                }
-            };
-            let line = VerdictLine::new(
-                (&rule.name, &rule.domain, key),
-                (said, check.hits, verdict.reading, verdict.retry_after_ns),
-                OwnWords::new(Some(line), &values),
-                &samples.formatter,
-            );
-            line.with_id(check.key).log_denial(suppressed);
-        });
+            VerdictLine::new(
+                &subject,
+                || self.descriptor(check),
+                &reporter.samples.formatter,
+            )
+        })
     }
 
-    /// Records the client of a sampled request in the history. The admin API uses that to warn
-    /// before a ban would hit a proxy.
-    #[inline(never)]
-    pub(super) fn sample_client(&self, checks: &[Check], samples: &Samples) {
-        let history = self.policy.ruleset.history();
-        history.note_client(samples, checks.iter(), |caller| {
-            self.describe(checks, caller)
+    /// Records a delay in the history. Only the longest counts, since the request waits for that.
+    #[cold]
+    pub(super) fn record_delay(&self, reporter: &Reporter, delay: LongestDelay<'_>, now_ns: u64) {
+        let check = delay.check;
+        self.recorder(reporter).delay(Delayed {
+            rule: check.rule,
+            key: check.key,
+            name: &|| recorder::Request::key_name(self, check, &reporter.samples.formatter),
+            delay_ms: delay.ns / 1_000_000,
+            is_enforced: true,
+            now_ns,
         });
     }
+}
 
-    /// Fills in `caller` with every address that a ban would be compared with, and with the
-    /// addresses that proxies have forwarded. The first source that gives an address wins: a
-    /// forwarded address in a rule's key, then the proxy's client, then the descriptors.
-    fn describe(&self, checks: &[Check], caller: &mut Caller) {
+impl recorder::Request for Request<'_> {
+    /// A proxy's `Frame` has derived the key's values already. Otherwise they are derived again
+    /// from the descriptor.
+    fn read_key<T>(&self, check: &Check, read: impl FnOnce(&[Entry<'_>]) -> T) -> Option<T> {
+        Some(match self.descriptors.get(check.descriptor)?.all {
+            All::Framed(frame) => read(&frame.key(check.rule)),
+            All::Listed(_) | All::InFirst => {
+                let table = self.policy.ruleset.table();
+                self.descriptor(check)?.with_key(table, check.rule, read)
+            }
+        })
+    }
+
+    /// The first source that gives an address wins: a forwarded address in a rule's key, then the
+    /// proxy's client, then the descriptors.
+    fn describe_client(&self, checks: &[Check], caller: &mut Caller) {
         let rules = &self.policy.ruleset.rules;
         for check in checks {
             if let Some(descriptor) = self.descriptor(check) {
@@ -289,39 +300,6 @@ impl Request<'_> {
         if let Some(frame) = self.frame {
             frame.compare_forwarded(caller);
         }
-    }
-
-    /// Records a delay in the history. Only the longest counts, since the request waits for that
-    /// one.
-    #[cold]
-    pub(super) fn remember_delay(&self, summary: &Summary<'_>, samples: &Samples, now_ns: u64) {
-        let rules = &self.policy.ruleset.rules;
-        let enforced = summary
-            .findings()
-            .filter(|found| found.check.mode == Mode::Enforce);
-        let delays = enforced.filter_map(|found| {
-            let rule = found.check.rule;
-            let undelayed = rules.delay(rule)?;
-            let plan = &self.policy.plans[usize::from(rule)];
-            Some((found.delay_ns(plan, undelayed), found.check))
-        });
-        let Some((delay_ns, check)) = delays.max_by_key(|(delay_ns, _)| *delay_ns) else {
-            return;
-        };
-        let occasion = Occasion {
-            rules,
-            rule: check.rule,
-            key: check.key,
-            now_ns,
-            name: &|| {
-                // Without sampling, the text of a key is not kept.
-                samples.keys.as_ref()?;
-                self.with_key(check, |key| samples.name(key))
-            },
-        };
-        let history = self.policy.ruleset.history();
-        // `true` says that the rule is enforced, and the delay is in milliseconds.
-        history.note_delay(occasion, true, delay_ns / 1_000_000);
     }
 }
 
@@ -374,6 +352,10 @@ impl Store for Request<'_> {
 impl Host for Request<'_> {
     fn catalog(&self) -> &impl Catalog {
         &self.policy.ruleset
+    }
+
+    fn exact_name(&self, check: &Check) -> Option<u64> {
+        self.policy.exact_name(check.rule)
     }
 
     fn note_wait(&self, check: &Check, tenant: Tenant, waited_ns: u64) {

@@ -22,20 +22,23 @@ use std::hint::cold_path;
 
 use gabion_driver::HitWeight;
 use gabion_observe::zero_hits::warn_if_slot_is_skipped;
+use gabion_pipeline::ReferenceMode;
 use gabion_pipeline::lifecycle::{Decided, End, Estimate};
 use gabion_pipeline::run::{Charged, Progress};
 use gabion_rule::{Dropped, RuleIdx};
 
 use super::clock::Stopwatch;
+use super::decider::Reporter;
 use super::decision::Decision;
 use super::policy::Policy;
-use super::request::{Reporter, Request, SelectOne};
+use super::request::{Request, SelectOne};
+use super::respond::{Conclusion, Respond};
 use super::workers::{OwnStats, Turn};
 use crate::in_flight::Flight;
-use crate::runtime::{Engine, Ruleset, note_absent};
+use crate::runtime::{Ruleset, Services, note_absent};
 use delayed::Delayed;
 use gabion_pipeline::stats::Counter;
-use gabion_pipeline::{Batch, Check, Finding, Matched, Selector, Store, Summary};
+use gabion_pipeline::{Batch, Check, Finding, Matched, Selector, Store};
 
 /// What a request keeps after its decision, or while it waits for one.
 #[derive(Default)]
@@ -60,6 +63,12 @@ pub(crate) struct AsyncContext<'s> {
 /// whole request.
 pub(crate) type Prices<'p> = &'p dyn Fn(&str, bool) -> Option<u64>;
 
+/// The result of a charged request, for its caller and for its life cycle.
+struct Reported<T> {
+    response: T,
+    decided: Decided,
+}
+
 /// Adds the checks of a request. This is a trait because the selector's type is generic, which a
 /// closure's parameter cannot be.
 pub(super) trait Select {
@@ -67,13 +76,17 @@ pub(super) trait Select {
     /// are counted as skipped in the statistics.
     fn counts_skipped(&self, descriptor: usize) -> bool;
 
+    /// Learns why a rule does not apply to a descriptor.
+    #[inline(always)]
+    fn note_skipped(&self, _descriptor: usize, _why: Dropped) {}
+
     fn add(&self, selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>);
 }
 
 /// Selects for each descriptor of a request, and reports those that match nothing.
 struct EachDescriptor<'e, S> {
     request: &'e Request<'e>,
-    engine: &'e Engine<Policy>,
+    services: &'e Services,
     reporter: &'e Reporter,
     /// Selects the rules of a single descriptor.
     one: &'e S,
@@ -100,7 +113,7 @@ impl<S: SelectOne> Select for EachDescriptor<'_, S> {
             selector.cost.descriptor = index;
             let matched = self.one.add(selector, index);
             if needs_report(matched) && self.is_first {
-                request.report_match(self.engine, self.reporter, index, matched);
+                request.report_match(self.services, self.reporter, index, matched);
             }
         }
         if self.is_rare {
@@ -138,24 +151,25 @@ impl Turn<'_> {
     /// meanwhile.
     #[inline(always)]
     pub(super) fn now_ns(
-        engine: &Engine<Policy>,
+        services: &Services,
         stopwatch: &mut Stopwatch,
         reporter: &Reporter,
     ) -> u64 {
         let counter = reporter.cpu_counter.as_ref();
-        engine.clock.at(stopwatch.monotonic_ns(counter))
+        services.clock.at(stopwatch.monotonic_ns(counter))
     }
 
     /// [`Batch::run`] on the worker's batch, clock and statistics. Any result but an admission goes
     /// on with [`Request::finish`].
     #[inline(always)]
-    pub(super) fn run<'l>(
+    pub(super) fn run<R: Respond>(
         &mut self,
-        reporter: &'l Reporter,
+        respond: R,
         store: &impl Store,
         select: &impl Select,
-    ) -> Progress<Decision<'l>> {
-        let engine = self.engine;
+    ) -> Progress<R::Response> {
+        let reporter = respond.reporter();
+        let services = self.services;
         let policy = self.policy;
         let worker = &mut *self.worker;
         let stats = &worker.stats;
@@ -166,43 +180,44 @@ impl Turn<'_> {
             #[inline(always)]
             move |descriptor, rule, why| {
                 if select.counts_skipped(descriptor) {
-                    count_skipped(engine, policy, stats, rule, why);
+                    count_skipped(services, policy, stats, rule, why);
                 }
+                select.note_skipped(descriptor, why);
             },
             #[inline(always)]
             |selector| select.add(selector),
             #[inline(always)]
-            |_| Turn::now_ns(engine, &mut worker.stopwatch, reporter),
+            |_| Turn::now_ns(services, &mut worker.stopwatch, reporter),
             #[inline(always)]
-            |finding, now_ns| count(engine, policy, stats, &mut weight, finding, now_ns),
+            |finding, now_ns| count(services, policy, stats, &mut weight, finding, now_ns),
         );
-        let enforced = match progress {
-            Progress::Admitted(summary) => summary.enforced,
-            Progress::Charged(charged) => return Progress::Charged(charged),
-            Progress::Selected => return Progress::Selected,
-        };
-        let enforced = enforced.map(|finding| (finding.check.rule, finding.shown_admitted()));
-        self.end(weight);
-        Progress::Admitted(Decision::admitted(policy, &reporter.labels, enforced))
+        match progress {
+            Progress::Admitted(summary) => {
+                end_decision(services, policy, weight);
+                Progress::Admitted(respond.admitted(policy, &summary))
+            }
+            Progress::Charged(charged) => Progress::Charged(charged),
+            Progress::Selected => Progress::Selected,
+        }
     }
+}
 
-    /// Follows every decision: logs any keys that a full table has evicted, and wakes gossip if the
-    /// hits are urgent. There is no waker without a gossip thread.
-    #[inline(always)]
-    pub(super) fn end(&self, weight: HitWeight) {
-        if let Some(counters) = &self.policy.ruleset.counters {
-            self.engine.warnings.report_evictions(counters);
-        }
-        if let Some(waker) = self.engine.waker() {
-            waker.report(weight);
-        }
+/// Follows every decision: logs any keys that a full table has evicted, and wakes gossip if the
+/// hits are urgent. There is no waker without a gossip thread.
+#[inline(always)]
+pub(super) fn end_decision(services: &Services, policy: &Policy, weight: HitWeight) {
+    if let Some(counters) = &policy.ruleset.counters {
+        services.warnings.report_evictions(counters);
+    }
+    if let Some(waker) = services.waker() {
+        waker.report(weight);
     }
 }
 
 /// Counts that selection has skipped a rule.
 #[inline(always)]
 fn count_skipped(
-    engine: &Engine<Policy>,
+    services: &Services,
     policy: &Policy,
     stats: &OwnStats,
     rule: RuleIdx,
@@ -214,7 +229,7 @@ fn count_skipped(
     };
     // A reason has a cause if the rule should have counted the request, but could not.
     if let Some(cause) = counter.cause() {
-        engine.warnings.fail_open(cause, 1);
+        services.warnings.fail_open(cause, 1);
     }
     // The request lacks the rule's key. `note_absent` counts that, and warns if the key seems
     // misspelt.
@@ -228,7 +243,7 @@ fn count_skipped(
 /// Counts a finding that [`Batch::run`] has admitted.
 #[inline(always)]
 pub(super) fn count(
-    engine: &Engine<Policy>,
+    services: &Services,
     policy: &Policy,
     stats: &OwnStats,
     weight: &mut HitWeight,
@@ -236,7 +251,7 @@ pub(super) fn count(
     now_ns: u64,
 ) {
     stats.count_admitted(policy, finding, now_ns);
-    if engine.waker().is_some() {
+    if services.waker().is_some() {
         weight.include(finding.charge.hits, &finding.charge.verdict.reading);
     }
 }
@@ -255,7 +270,7 @@ impl Request<'_> {
         let open = context.as_ref().and_then(|context| context.open.as_ref());
         let select = EachDescriptor {
             request: self,
-            engine: turn.engine,
+            services: turn.services,
             reporter,
             one,
             is_first: open.is_none_or(|open| !open.flight.is_resumed()),
@@ -273,46 +288,47 @@ impl Request<'_> {
     /// is rare. A few requests are *sampled*, which records their keys and latency for the admin
     /// API.
     #[inline(always)]
-    pub(super) fn conclude_run<'l>(
+    pub(super) fn conclude_run<R: Respond>(
         &self,
         turn: &mut Turn<'_>,
-        reporter: &'l Reporter,
-        progress: Progress<Decision<'l>>,
+        respond: R,
+        progress: Progress<R::Response>,
         context: Option<&mut AsyncContext<'_>>,
-    ) -> Decision<'l> {
+    ) -> R::Response {
         match progress {
-            Progress::Admitted(decision) => {
+            Progress::Admitted(response) => {
                 if let Some(started) = self.sampled_at {
-                    self.sample(&turn.worker.batch, &reporter.samples, started);
+                    self.sample(&turn.worker.batch, respond.reporter(), started);
                 }
-                decision
+                response
             }
-            Progress::Charged(charged) => self.finish(turn, reporter, Some(charged), context),
-            Progress::Selected => self.finish(turn, reporter, None, context),
+            Progress::Charged(charged) => self.finish(turn, respond, Some(charged), context),
+            Progress::Selected => self.finish(turn, respond, None, context),
         }
     }
 
     /// Continues with a request that is denied or uncounted, or that is not `charged` yet.
     #[cold]
     #[inline(never)]
-    pub(super) fn finish<'l>(
+    pub(super) fn finish<R: Respond>(
         &self,
         turn: &mut Turn<'_>,
-        reporter: &'l Reporter,
+        respond: R,
         charged: Option<Charged>,
         mut context: Option<&mut AsyncContext<'_>>,
-    ) -> Decision<'l> {
+    ) -> R::Response {
+        let reporter = respond.reporter();
         let weight = &mut HitWeight::default();
-        let decision = match charged {
+        let response = match charged {
             Some(charged) => {
                 if self.is_sampled() {
-                    self.sample_client(&turn.worker.batch.checks, &reporter.samples);
+                    self.sample_client(&turn.worker.batch.checks, reporter);
                 }
-                self.report(turn, reporter, charged, weight).0
+                self.report(turn, respond, charged, weight).response
             }
-            None => self.finish_rare(turn, reporter, context.as_deref_mut(), weight),
+            None => self.finish_rare(turn, respond, context.as_deref_mut(), weight),
         };
-        turn.end(*weight);
+        end_decision(turn.services, turn.policy, *weight);
         // Only the attempt that gives the final decision records a latency.
         let is_unfinished = context.is_some_and(|context| OpenRequest::is_unfinished(context.open));
         if let Some(started) = self.sampled_at
@@ -320,7 +336,7 @@ impl Request<'_> {
         {
             reporter.samples.latency.record(started.elapsed());
         }
-        decision
+        response
     }
 
     /// Warns that a descriptor matched no rule, or had forwarded headers from an untrusted peer.
@@ -329,7 +345,7 @@ impl Request<'_> {
     #[inline(never)]
     pub(super) fn report_match(
         &self,
-        engine: &Engine<Policy>,
+        services: &Services,
         reporter: &Reporter,
         index: usize,
         matched: Matched,
@@ -338,7 +354,7 @@ impl Request<'_> {
         if descriptor.pairs.is_some() {
             let domain = descriptor.domain.unwrap_or(self.policy.domain.as_bytes());
             let unmatched = descriptor.unmatched(reporter.sender, domain);
-            engine
+            services
                 .warnings
                 .report_request(unmatched, matched, self.policy);
         }
@@ -346,21 +362,23 @@ impl Request<'_> {
 
     /// Continues with a request that needs more than a charge of its counters.
     ///
-    /// `may_wait` says that some rule of the policy is exact, has a queue, or holds a slot or a
-    /// reservation. An asynchronous check then goes through the life cycle. A synchronous check
-    /// cannot, so it is decided from local counts, with a warning if that weakens a rule.
+    /// If the policy may park a request, an asynchronous check goes through the life cycle. A
+    /// synchronous check cannot, so it is decided from local counts, with a warning if that weakens
+    /// a rule.
     #[inline(never)]
-    fn finish_rare<'l>(
+    fn finish_rare<R: Respond>(
         &self,
         turn: &mut Turn<'_>,
-        reporter: &'l Reporter,
+        respond: R,
         context: Option<&mut AsyncContext<'_>>,
         weight: &mut HitWeight,
-    ) -> Decision<'l> {
-        let engine = turn.engine;
+    ) -> R::Response {
+        let reporter = respond.reporter();
+        let services = turn.services;
         let batch = &mut turn.worker.batch;
         // The batch is reused, and may still have the rulings and slots of an earlier request.
         batch.forget_life_cycle();
+        respond.prepare(self, batch);
         let mut estimate = context
             .as_ref()
             .map_or(Estimate::Hits, |context| context.estimate);
@@ -371,64 +389,114 @@ impl Request<'_> {
         let mut open = context.map(|context| context.open.get_or_insert_default());
         let is_first = open.as_ref().is_none_or(|open| !open.flight.is_resumed());
         if self.is_sampled() && is_first {
-            self.sample_client(&batch.checks, &reporter.samples);
+            self.sample_client(&batch.checks, reporter);
         }
-        let now_ns = Turn::now_ns(engine, &mut turn.worker.stopwatch, reporter);
-        let may_wait = self.policy.ruleset.rules.may_park();
+        let now_ns = Turn::now_ns(services, &mut turn.worker.stopwatch, reporter);
+        let may_park = self.policy.may_park;
         match &mut open {
-            Some(open) if may_wait || !is_first => {
-                self.begin(engine, batch, open, estimate, now_ns);
+            Some(open) if may_park || !is_first => {
+                self.begin(services, batch, open, respond.end(), estimate, now_ns);
                 if open.flight.is_parked() {
-                    // A placeholder: the caller sees that the request is parked, and ignores it.
-                    return Decision::new(self.policy, &reporter.labels, &Summary::default());
+                    return respond.parked(self.policy, batch, open);
                 }
             }
-            None if may_wait => self.warn_if_inexact(engine, batch, reporter, now_ns),
+            None if may_park => self.warn_if_inexact(services, batch, reporter, now_ns),
             _ => {}
         }
-        let charged = batch.charge(self, now_ns);
-        let (mut decision, decided) = self.report(turn, reporter, charged, weight);
+        let Reported {
+            mut response,
+            decided,
+        } = match respond.reference() {
+            Some(mode) => self.decide_as_reference(turn, respond, mode, now_ns, weight),
+            None => {
+                let charged = batch.charge(self, now_ns);
+                self.report(turn, respond, charged, weight)
+            }
+        };
         // The life cycle needs the verdict if the request may hold something, or is charged for its
         // response. A resumed request needs it in any case, since a reload may have removed the
         // rules for which it has asked owners.
         if let Some(open) = open
-            && (may_wait || !is_first || decision.charges_response())
+            && (may_park || !is_first || R::charges_response(&response))
         {
-            self.conclude(&mut turn.worker.batch, open, decided, &mut decision);
+            let batch = &mut turn.worker.batch;
+            self.conclude(batch, open, decided);
+            let conclusion = Conclusion {
+                request: self,
+                batch,
+                open,
+                decided,
+            };
+            respond.concluded(conclusion, &mut response);
         }
-        decision
+        response
     }
 
     /// Counts, samples and logs the findings of a batch that is charged.
     #[inline(never)]
-    fn report<'l>(
+    fn report<R: Respond>(
         &self,
         turn: &Turn<'_>,
-        reporter: &'l Reporter,
+        respond: R,
         charged: Charged,
         weight: &mut HitWeight,
-    ) -> (Decision<'l>, Decided) {
-        let policy = self.policy;
-        let stats = &turn.worker.stats;
+    ) -> Reported<R::Response> {
         let now_ns = charged.now_ns();
-        let summary = turn.worker.batch.report(charged, |finding, denied| {
+        let count = self.counting(turn.services, &turn.worker.stats, respond, weight, now_ns);
+        let summary = turn.worker.batch.report(charged, count);
+        Reported {
+            response: respond.decided(self, &summary, now_ns),
+            decided: Decided::of(&summary, now_ns),
+        }
+    }
+
+    /// Charges and reports a batch as envoyproxy/ratelimit would, whose quotas deny only together.
+    fn decide_as_reference<R: Respond>(
+        &self,
+        turn: &mut Turn<'_>,
+        respond: R,
+        mode: &ReferenceMode,
+        now_ns: u64,
+        weight: &mut HitWeight,
+    ) -> Reported<R::Response> {
+        let worker = &mut *turn.worker;
+        let count = self.counting(turn.services, &worker.stats, respond, weight, now_ns);
+        let mode = (Some(mode), self.descriptors.len());
+        let summary = worker.batch.decide_in(mode, self, now_ns, count);
+        Reported {
+            response: respond.decided(self, &summary, now_ns),
+            decided: Decided::of(&summary, now_ns),
+        }
+    }
+
+    /// The function that counts and records each finding. Its second argument says that the
+    /// request's hits were not charged.
+    #[inline(always)]
+    fn counting(
+        &self,
+        services: &Services,
+        stats: &OwnStats,
+        respond: impl Respond,
+        weight: &mut HitWeight,
+        now_ns: u64,
+    ) -> impl FnMut(Finding<'_>, bool) {
+        let policy = self.policy;
+        #[inline(always)]
+        move |finding, is_withheld| {
             let rule = finding.check.rule;
-            finding.count(denied, |counter, n| stats.add(policy, rule, counter, n));
+            finding.count(is_withheld, |counter, n| {
+                stats.add(policy, rule, counter, n)
+            });
             stats.note_match(policy, rule, now_ns);
             if let Some(why) = finding.charge.fail_open {
-                turn.engine.warnings.fail_open(why.into(), 1);
+                services.warnings.fail_open(why.into(), 1);
             }
-            if turn.engine.waker().is_some() {
-                weight.include(finding.weight(denied), &finding.charge.verdict.reading);
+            if services.waker().is_some() {
+                weight.include(finding.weight(is_withheld), &finding.charge.verdict.reading);
             }
-            self.observe(finding, &reporter.samples, now_ns);
-        });
-        let decision = Decision::new(policy, &reporter.labels, &summary);
-        let decision = decision.with_options(policy, &summary);
-        if decision.is_delayed() {
-            self.remember_delay(&summary, &reporter.samples, now_ns);
+            self.observe(respond.reporter(), finding, is_withheld, now_ns);
+            respond.note(self, finding);
         }
-        (decision, Decided::of(&summary, now_ns))
     }
 
     /// Gives each check the hits or the estimate that the caller has set for its rule. A check of a
@@ -460,9 +528,10 @@ impl Request<'_> {
     #[cold]
     fn begin(
         &self,
-        engine: &Engine<Policy>,
+        services: &Services,
         batch: &mut Batch,
         open: &mut OpenRequest,
+        end: End,
         estimate: Estimate,
         now_ns: u64,
     ) {
@@ -471,28 +540,15 @@ impl Request<'_> {
         if self.policy.ruleset.rules.any_delays() || open.delayed.is_some() {
             self.put_delay_first(batch, open, estimate, now_ns);
         }
-        // `End::Seen` says that the caller will see the response, and end the request itself.
-        let terms = (End::Seen, estimate);
         open.flight
-            .begin(&engine.owners, batch, self, terms, now_ns);
+            .begin(&services.owners, batch, self, (end, estimate), now_ns);
     }
 
     /// Passes the verdict to the life cycle, which keeps what an admitted request holds.
     #[cold]
-    fn conclude(
-        &self,
-        batch: &mut Batch,
-        open: &mut OpenRequest,
-        decided: Decided,
-        decision: &mut Decision<'_>,
-    ) {
+    fn conclude(&self, batch: &mut Batch, open: &mut OpenRequest, decided: Decided) {
         warn_if_slot_is_skipped(batch, &self.policy.ruleset.rules);
         open.flight.conclude(batch, self, decided);
-        // If this decision covered only the rules with `delay`, the request goes on to its other
-        // rules.
-        if let Some(delayed) = &mut open.delayed {
-            delayed.follow(decision, &mut open.flight);
-        }
     }
 
     /// Warns about a synchronous check under a rule that needs to wait: a concurrency rule or
@@ -500,7 +556,7 @@ impl Request<'_> {
     #[cold]
     fn warn_if_inexact(
         &self,
-        engine: &Engine<Policy>,
+        services: &Services,
         batch: &Batch,
         reporter: &Reporter,
         now_ns: u64,
@@ -518,7 +574,7 @@ impl Request<'_> {
         for check in &batch.checks {
             // Nothing is lost if the rule asks no owner, or this member's own table is the only
             // one.
-            if rules.exact_name(check.rule).is_none() || !engine.owners.is_asking() {
+            if rules.exact_name(check.rule).is_none() || !services.owners.is_asking() {
                 continue;
             }
             if reporter.local_checks.pass(now_ns) {

@@ -19,7 +19,7 @@ use super::attributes::Attributes;
 use super::decision::Decision;
 use super::inner::Inner;
 use super::request::Request;
-use super::run::count;
+use super::run::{count, end_decision};
 use super::workers::Turn;
 use crate::runtime::{Counters, Ruleset};
 use gabion_pipeline::clients::Client;
@@ -90,7 +90,7 @@ impl Inner {
         entry @ (_, value): Entry<'_>,
         is_rare: bool,
     ) -> Option<Progress<Decision<'_>>> {
-        let engine = turn.engine;
+        let services = turn.services;
         let policy = turn.policy;
         let worker = &mut *turn.worker;
         let ruleset = &policy.ruleset;
@@ -101,19 +101,28 @@ impl Inner {
         let check = worker.batch.sole_check(ruleset, sole, generation, value)?;
         table.prefetch_key(check.index, check.key); // while the clock is read
         // The weight is the share of the key's remaining quota that this hit takes. By that,
-        // `turn.end` decides whether to wake the gossip thread.
+        // `end_decision` decides whether to wake the gossip thread.
         let mut weight = HitWeight::default();
         let progress = worker.batch.run_sole(
             (&OneEntry { ruleset, entry }, table),
             (check, is_rare),
             #[inline(always)]
-            || Turn::now_ns(engine, &mut worker.stopwatch, &self.reporter),
+            || Turn::now_ns(services, &mut worker.stopwatch, &self.reporter),
             #[inline(always)]
-            |finding, now_ns| count(engine, policy, &worker.stats, &mut weight, finding, now_ns),
+            |finding, now_ns| {
+                count(
+                    services,
+                    policy,
+                    &worker.stats,
+                    &mut weight,
+                    finding,
+                    now_ns,
+                )
+            },
         );
         Some(match progress {
             Progress::Admitted(shown) => {
-                turn.end(weight);
+                end_decision(services, policy, weight);
                 let enforced = Some((sole.rule, shown));
                 Progress::Admitted(Decision::admitted(policy, &self.reporter.labels, enforced))
             }

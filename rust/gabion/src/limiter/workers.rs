@@ -20,7 +20,7 @@ use try_lock::{Locked, TryLock};
 
 use super::clock::Stopwatch;
 use super::policy::{Policy, WORKERS};
-use crate::runtime::{Engine, Entered};
+use crate::runtime::{Engine, Entered, Services};
 use gabion_pipeline::stats::{Counter, RuleStats, Tally};
 use gabion_pipeline::{Batch, Finding};
 
@@ -38,21 +38,26 @@ fn number_thread() -> usize {
     THREAD.get()
 }
 
-pub(super) struct Workers(Arc<[Seat; WORKERS]>);
+pub(super) struct Workers<P>(Arc<[Seat<P>; WORKERS]>);
 
 /// The place of one worker, on cache lines of its own.
-#[derive(Default)]
 #[repr(align(128))]
-struct Seat {
+struct Seat<P> {
     /// `None` while it is closed. Unlike a mutex, this lock is released by a plain store.
-    open: TryLock<Option<Active>>,
+    open: TryLock<Option<Active<P>>>,
+    requests: Verdicts,
+}
+
+/// The requests that were decided in one seat.
+#[derive(Default)]
+struct Verdicts {
     allowed: Requests,
     denied: Requests,
 }
 
 /// An open seat: the active policy, and the worker that decides under it.
-struct Active {
-    policy: Arc<Policy>,
+struct Active<P> {
+    policy: Arc<P>,
     /// Allocated by the first decision, since most seats never have a thread.
     worker: Option<Box<Worker>>,
 }
@@ -154,35 +159,29 @@ fn note_match(of_worker: &RuleStats, policy: &Policy, rule: RuleIdx, now_ns: u64
 /// A worker for one decision, outside the seats. `entered` registers the decision with the engine,
 /// so that a reload can wait for its end. A spare is boxed because it is large: on the stack, every
 /// decision would have to probe its pages.
-struct Spare {
-    entered: Entered<Policy>,
+struct Spare<P> {
+    entered: Entered<P>,
     worker: Worker,
 }
 
-impl Spare {
+impl<P> Spare<P> {
     #[cold]
     #[inline(never)]
-    fn set_up<'s>(room: &'s mut Option<Box<Spare>>, engine: &'s Engine<Policy>) -> Turn<'s> {
-        let spare = room.insert(Box::new(Spare {
+    fn new(engine: &Engine<P>) -> Box<Self> {
+        Box::new(Spare {
             entered: engine.enter(),
             worker: Worker::default(),
-        }));
-        Turn {
-            engine,
-            policy: spare.entered.policy(),
-            worker: &mut spare.worker,
-            seat: None,
-        }
+        })
     }
 }
 
 /// A thread's use of a worker. The policy does not change during it.
 pub(crate) struct Turn<'t> {
-    pub(super) engine: &'t Engine<Policy>,
+    pub(super) services: &'t Services,
     pub(crate) policy: &'t Policy,
     pub(super) worker: &'t mut Worker,
-    /// `None` for a spare worker.
-    seat: Option<&'t Seat>,
+    /// The counts of the worker's seat; `None` for a spare worker.
+    seat: Option<&'t Verdicts>,
 }
 
 impl Turn<'_> {
@@ -195,16 +194,19 @@ impl Turn<'_> {
             Some(seat) => seat.denied.count(),
             None => {
                 cold_path();
-                self.engine.warnings.tally.requests(!is_allowed).add(1);
+                self.services.warnings.tally.requests(!is_allowed).add(1);
             }
         }
     }
 }
 
-impl Workers {
+impl<P: AsRef<Policy> + Send + Sync> Workers<P> {
     /// Creates the seats, all closed until `set` gives them a policy.
     pub(super) fn closed() -> Self {
-        Workers(Arc::new(std::array::from_fn(|_| Seat::default())))
+        Workers(Arc::new(std::array::from_fn(|_| Seat {
+            open: TryLock::new(None),
+            requests: Verdicts::default(),
+        })))
     }
 
     /// Runs one decision. It never waits for a seat. A spare worker can wait briefly, while a
@@ -212,8 +214,8 @@ impl Workers {
     #[inline(always)]
     pub(super) fn with<T>(
         &self,
-        engine: &Engine<Policy>,
-        decide: impl FnOnce(&mut Turn<'_>) -> T,
+        engine: &Engine<P>,
+        decide: impl FnOnce(&mut Turn<'_>, &P) -> T,
     ) -> T {
         let index = match THREAD.get() {
             0 => number_thread() % WORKERS,
@@ -224,16 +226,24 @@ impl Workers {
         // decision.
         let mut locked = seat.open.try_lock().filter(|open| open.is_some());
         let mut spare = None;
-        let mut turn = match locked.as_deref_mut() {
-            Some(Some(Active { policy, worker })) => Turn {
-                engine,
-                worker: worker.get_or_insert_with(|| Worker::new(policy, index)),
-                policy,
-                seat: Some(seat),
-            },
-            _ => Spare::set_up(&mut spare, engine),
+        let (policy, worker, seat) = match locked.as_deref_mut() {
+            Some(Some(Active { policy, worker })) => {
+                let policy: &P = policy;
+                let worker = worker.get_or_insert_with(|| Worker::new(policy.as_ref(), index));
+                (policy, &mut **worker, Some(&seat.requests))
+            }
+            _ => {
+                let spare = &mut **spare.insert(Spare::new(engine));
+                (spare.entered.policy(), &mut spare.worker, None)
+            }
         };
-        let decided = decide(&mut turn);
+        let mut turn = Turn {
+            services: engine,
+            policy: policy.as_ref(),
+            worker,
+            seat,
+        };
+        let decided = decide(&mut turn, policy);
         // The explicit test saves the common case a call to the drop code of `None`.
         if let Some(spare) = spare {
             cold_path();
@@ -245,13 +255,13 @@ impl Workers {
     /// Adds the requests that the workers have counted to the tally.
     pub(super) fn flush(&self, tally: &Tally) {
         for seat in &*self.0 {
-            tally.allowed.add(seat.allowed.take());
-            tally.denied.add(seat.denied.take());
+            tally.allowed.add(seat.requests.allowed.take());
+            tally.denied.add(seat.requests.denied.take());
         }
     }
 
     /// A function that does as `flush` does, and does not keep the workers alive.
-    pub(super) fn flusher(&self) -> impl Fn(&Tally) + Send + use<> {
+    pub(super) fn flusher(&self) -> impl Fn(&Tally) + Send + use<P> {
         let seats = Arc::downgrade(&self.0);
         move |tally| {
             if let Some(seats) = seats.upgrade() {
@@ -262,7 +272,7 @@ impl Workers {
 
     /// Opens the seats for `policy`, or closes them. When this returns, no worker in a seat decides
     /// under the previous policy.
-    pub(super) fn set(&self, policy: Option<&Arc<Policy>>) {
+    pub(super) fn set(&self, policy: Option<&Arc<P>>) {
         for seat in &*self.0 {
             let next = policy.map(|policy| Active {
                 policy: Arc::clone(policy),
@@ -275,9 +285,9 @@ impl Workers {
     }
 }
 
-impl Seat {
+impl<P> Seat<P> {
     /// Waits for the decision that is using it.
-    fn lock(&self) -> Locked<'_, Option<Active>> {
+    fn lock(&self) -> Locked<'_, Option<Active<P>>> {
         loop {
             match self.open.try_lock() {
                 Some(open) => return open,

@@ -20,6 +20,7 @@ use gabion_driver::{DriverSnapshot, Responder};
 use gabion_observe::events::Events;
 use gabion_observe::sampling::Samples;
 use gabion_observe::timeline::Readings;
+use gabion_observe::values::ValueCounts;
 use gabion_rule::{KeyHasher, OverrideUnit, Rule, RuleIdx, RuleTable};
 use gabion_table::RawMem;
 use serde_json::{Value, json};
@@ -49,6 +50,9 @@ pub trait Adapter: Sized + Send + Sync + 'static {
 
     /// Samples of its decisions, if it takes any.
     fn samples(&self) -> Option<&Samples>;
+
+    /// The verdicts of its rules with `metric_values`.
+    fn value_counts(&self) -> &ValueCounts;
 
     /// All metrics of `view`, including the adapter's own.
     fn scrape(self: &Arc<Self>, view: &impl Instance) -> Scrape;
@@ -225,6 +229,10 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
 
     fn samples(&self) -> Option<&Samples> {
         self.adapter.samples()
+    }
+
+    fn value_counts(&self) -> Option<&ValueCounts> {
+        Some(self.adapter.value_counts())
     }
 
     fn slots(&self) -> Option<Usage> {

@@ -9,6 +9,7 @@
 //! to end. Both waits are bounded, so that a stalled thread cannot block requests. A wait that
 //! times out is counted as `Cause::ReloadRace`.
 
+use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
@@ -29,24 +30,46 @@ const YIELDS: u32 = 64;
 /// After that it sleeps: on a busy machine, yielding starves the decision that it waits for.
 const SLEEP: Duration = Duration::from_micros(50);
 
-/// What every decision needs, shared by all threads.
+/// What a decision needs apart from its policy.
 #[derive(Debug)]
-pub struct Engine<P> {
-    active: ArcSwap<Active<P>>,
-    /// Earlier policies on the active table, under which decisions may still be running. A reload
-    /// that moves the counters must wait for those decisions too.
-    earlier: Mutex<Vec<Weak<Active<P>>>>,
+pub struct Services {
     /// The cluster's clock.
     pub clock: Arc<ClusterClock>,
     /// Counts requests, and reports those that were not counted.
     pub warnings: Warnings,
     /// Asks the members that own the keys of exact rules for quota.
     pub owners: Owners,
+    /// Wakes the gossip thread. It is set once that thread has started.
+    pub(super) waker: OnceLock<Arc<HitWaker>>,
+}
+
+impl Services {
+    #[inline]
+    pub(crate) fn waker(&self) -> Option<&HitWaker> {
+        self.waker.get().map(Arc::as_ref)
+    }
+}
+
+/// What every decision needs, shared by all threads. It dereferences to its [`Services`].
+#[derive(Debug)]
+pub struct Engine<P> {
+    active: ArcSwap<Active<P>>,
+    /// Earlier policies on the active table, under which decisions may still be running. A reload
+    /// that moves the counters must wait for those decisions too.
+    earlier: Mutex<Vec<Weak<Active<P>>>>,
+    services: Services,
     /// What the running requests of gabiond's callers hold, such as concurrency slots.
     #[cfg(feature = "exact")]
     pub(crate) leases: crate::in_flight::leases::Leases,
-    /// Wakes the gossip thread. It is set once that thread has started.
-    pub(super) waker: OnceLock<Arc<HitWaker>>,
+}
+
+impl<P> Deref for Engine<P> {
+    type Target = Services;
+
+    #[inline(always)]
+    fn deref(&self) -> &Services {
+        &self.services
+    }
 }
 
 /// A policy as decisions hold it. Apart from the engine, only decisions hold this, so its reference
@@ -75,12 +98,14 @@ impl<P> Engine<P> {
         Self {
             active: ArcSwap::from_pointee(Active { policy, open }),
             earlier: Mutex::default(),
-            clock,
-            warnings,
-            owners: Owners::default(),
+            services: Services {
+                clock,
+                warnings,
+                owners: Owners::default(),
+                waker: OnceLock::new(),
+            },
             #[cfg(feature = "exact")]
             leases: Default::default(),
-            waker: OnceLock::new(),
         }
     }
 
@@ -112,11 +137,6 @@ impl<P> Engine<P> {
             self.wait_until_open(&active);
         }
         Entered(active)
-    }
-
-    #[inline]
-    pub(crate) fn waker(&self) -> Option<&HitWaker> {
-        self.waker.get().map(Arc::as_ref)
     }
 
     /// Switches to `policy`. If there is a `handover`, it runs after the last decision under the

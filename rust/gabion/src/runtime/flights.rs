@@ -47,7 +47,7 @@ impl<P: Policy> Engine<P> {
                 }
                 weight.include(finding.weight(false), &finding.charge.verdict.reading);
                 if finding.check.notifies {
-                    policy.ruleset().notify(finding, now_ns, None);
+                    policy.ruleset().notify(finding, now_ns);
                 }
             };
             step(&mut flight.life, policy, &mut Charging { now_ns, record });

@@ -11,7 +11,6 @@
 
 mod admin;
 mod changes;
-mod denials;
 mod engine;
 mod flights;
 #[cfg(feature = "exact")]
@@ -50,10 +49,10 @@ use gabion_wire::KeyRing;
 use crate::specs::{Retained, TableSpecs};
 pub use admin::{Adapter, View};
 pub(crate) use admin::{blocking, rule_state};
-pub use changes::{Change, What, changes, losses as reload_losses};
-pub use denials::{CUSTOM_FIELDS, DECISIONS_TARGET, OwnWords, Take, VerdictLine};
+pub use changes::losses as reload_losses;
+pub use changes::{Change, What, changes};
 pub(crate) use engine::Entered;
-pub use engine::{Engine, SWITCH_PATIENCE};
+pub use engine::{Engine, SWITCH_PATIENCE, Services};
 pub use policy::{Counters, Policy, Resources, Ruleset};
 pub use reload::{Applied, Counts, GOSSIP_PAUSE};
 #[cfg(feature = "tower")]

@@ -17,12 +17,8 @@ use std::sync::Arc;
 
 use gabion_admin::control::{Registry, Switches};
 use gabion_lists::report_invalid_limit;
-use gabion_observe::denied::Denial;
 use gabion_observe::events::{Decided, Events};
 use gabion_observe::history::History;
-use gabion_observe::masking::Name;
-use gabion_observe::recorder::DenialRecorder;
-use gabion_observe::sampling::Samples;
 use gabion_pipeline::lifecycle::{Catalog, Host};
 use gabion_rule::policy::FlagSpec;
 use gabion_rule::queue::Tenant;
@@ -32,10 +28,8 @@ use gabion_table::in_flight::Slots;
 use gabion_table::{RawMem, Table};
 
 use crate::in_flight::SlotMemory;
-use gabion_pipeline::bans::BanState;
-use gabion_pipeline::clients::Client;
 use gabion_pipeline::stats::{RuleCounts, RuleStats};
-use gabion_pipeline::{Check, Entry, Finding, Rules, Store};
+use gabion_pipeline::{Check, Finding, Rules, Store};
 
 /// A counter table in the memory of this process.
 pub type Counters = Table<RawMem>;
@@ -158,19 +152,14 @@ impl Ruleset {
         self.events.history()
     }
 
-    /// Reports the thresholds that a finding of a rule with `notify` shows. See [`Decided`].
+    /// Reports the thresholds of `notify` that the charge at a request's end has reached.
     #[cold]
-    pub fn notify(
-        &self,
-        finding: Finding<'_>,
-        now_ns: u64,
-        name: Option<&dyn Fn() -> Option<Name>>,
-    ) {
+    pub(super) fn notify(&self, finding: Finding<'_>, now_ns: u64) {
         let decided = Decided {
             rules: &self.rules,
             finding,
             now_ns,
-            name,
+            name: None,
         };
         self.events.notify(decided, self);
     }
@@ -229,37 +218,5 @@ impl Host for Ruleset {
 
     fn catalog(&self) -> &impl Catalog {
         self
-    }
-}
-
-impl DenialRecorder for Ruleset {
-    /// Adds a denial to the denied keys, which peers also learn of, and from which bans follow.
-    ///
-    /// `banned_client` is the banned network, if one caused the denial. `override_name` is the id
-    /// of the counters of a limit override, which has no rule to supply one.
-    fn record_denial(
-        &self,
-        samples: &Samples,
-        banned_client: Option<Client>,
-        (finding, override_name): (Finding<'_>, Option<u64>),
-        entries: &[Entry<'_>],
-        now_ns: u64,
-    ) {
-        // Without sampling, only a ban needs the key to be recorded.
-        if samples.keys.is_none() && finding.check.ban == BanState::Off {
-            return;
-        }
-        if let Some(keys) = &self.denied_keys {
-            let denial = Denial {
-                finding,
-                override_name,
-                is_shared: true,
-                now_ns,
-            };
-            let events = Some(&*self.events);
-            denial.record_with(keys, self, events, banned_client, &|| {
-                Some(samples.name(entries))
-            });
-        }
     }
 }

@@ -202,3 +202,25 @@ fn any_number_of_rules_can_replace_others() {
     let verdicts = [(); 4].map(|()| limiter.check_key("k").is_allowed());
     assert_eq!(verdicts, [true, true, true, false]);
 }
+
+#[test]
+fn metric_values_gives_each_value_its_series_without_sampling() {
+    let policy = "limits:
+- {name: api, domain: app, descriptors: [{key: plan}], rate: 1r/h, burst: 2,
+   metric_values: [plan]}";
+    let limiter = Limiter::builder(policy).build().unwrap();
+    for plan in ["pro", "pro", "pro", "free"] {
+        let _ = limiter.check(&[("plan", plan)]);
+    }
+    limiter.reload(policy.replace("1r/h", "2r/h")).unwrap();
+    let metrics = limiter.metrics();
+    for (name, plan, count) in [
+        ("allowed", "pro", 2),
+        ("denied", "pro", 1),
+        ("hits", "free", 1),
+    ] {
+        let labels = format!("domain=\"app\",rule=\"api\",values=\"plan={plan}\"");
+        let line = format!("gabion_rule_value_{name}_total{{{labels}}} {count}\n");
+        assert!(metrics.contains(&line), "{line}{metrics}");
+    }
+}

@@ -427,7 +427,8 @@ impl Member {
         let (stream, destination): (Box<dyn Stream>, _) = match &self.url.target {
             Target::Tcp(address) => {
                 let stream = tokio::net::TcpStream::connect(address).await?;
-                let destination = Destination::of(stream.local_addr()?.ip(), stream.peer_addr()?.ip());
+                let destination =
+                    Destination::of(stream.local_addr()?.ip(), stream.peer_addr()?.ip());
                 (Box::new(stream), destination)
             }
             Target::Unix(socket) => {

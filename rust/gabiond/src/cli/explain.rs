@@ -24,7 +24,7 @@ use super::rule_list::Listed;
 use super::{Member, ReferenceArgs, load, print_error};
 use crate::bound;
 use crate::config::Gossip;
-use crate::engine::explain::{explain, parse_descriptor, request_costing};
+use crate::explain::{explain, parse_descriptor, request_costing};
 
 /// Explain what would happen to a request, and why; nothing is charged.
 #[derive(Debug, clap::Args)]
@@ -128,7 +128,7 @@ impl Explain {
         let descriptors = self.descriptors.iter().map(|text| parse_descriptor(text));
         let descriptors = descriptors.collect::<Result<_, _>>()?;
         let request = request_costing(&self.domain, descriptors, self.hits);
-        let json = explain(member.engine(), &request, &|_, rule: &Rule| {
+        let json = explain(member.limiter(), &request, &|_, rule: &Rule| {
             bound::from_config(rule, members)
         });
         Ok((json, rules))

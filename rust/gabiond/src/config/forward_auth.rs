@@ -188,8 +188,9 @@ fn unsupported(rules: &[&Rule]) -> impl Iterator<Item = String> {
             "never sees the real cost, so it charges this rule one hit"
         } else if rule.charge.is_some() {
             "never sees the response, so it only reads this rule"
-        } else if rule.delay.is_some() {
-            "does not delay, so it admits a burst at once"
+        } else if longest_delay_ns(rule) >= RECIPE_TIMEOUT_NS {
+            "makes the proxy wait for this rule's delay; the recipes admit a request after 1 s, so \
+             make sure that the proxy's timeout is above the longest delay"
         } else if rule
             .queue
             .is_some_and(|queue| queue.timeout_ns >= RECIPE_TIMEOUT_NS)
@@ -201,6 +202,19 @@ fn unsupported(rules: &[&Rule]) -> impl Iterator<Item = String> {
         };
         Some(format!("{}: forward auth {what}", located_name(rule)))
     })
+}
+
+/// How long the last request of a burst waits under the rule's `delay`; 0 without that option.
+fn longest_delay_ns(rule: &Rule) -> u64 {
+    let Some(undelayed) = rule.delay else {
+        return 0;
+    };
+    let delayed = rule
+        .algorithm
+        .limit()
+        .saturating_sub(undelayed)
+        .saturating_sub(1);
+    (rule.rate.per_ns / rule.rate.hits.max(1)).saturating_mul(delayed.into())
 }
 
 /// How long the proxies in `examples/forward-auth` wait for gabiond.

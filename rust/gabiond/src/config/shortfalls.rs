@@ -8,30 +8,16 @@ use std::collections::BTreeMap;
 
 use gabion_rule::in_flight::Transfer;
 use gabion_rule::price::{Kind, Price};
-use gabion_rule::{Mode, Rule, RuleTable};
+use gabion_rule::{Rule, RuleTable};
 
 use super::{WARNING, located_name};
 
 pub(super) fn warnings(table: &RuleTable) -> Vec<String> {
-    [ignored_delays(table), unreported_costs(table)].concat()
+    unreported_costs(table)
 }
 
 fn warning(rule: &Rule, text: &str) -> String {
     format!("{WARNING}{}: {text}", located_name(rule))
-}
-
-/// gabiond never delays a request, so each rule with `delay` gets a warning.
-// spec: que-14
-fn ignored_delays(table: &RuleTable) -> Vec<String> {
-    let text = "gabiond ignores delay, so it admits the whole burst at once; to make calls wait \
-                for their turn, lower burst and replace delay with queue";
-    let mut warnings = Vec::new();
-    for (index, rule) in (0..).zip(table.rules()) {
-        if rule.mode != Mode::Disabled && table.delay(index).is_some() {
-            warnings.push(warning(rule, text));
-        }
-    }
-    warnings
 }
 
 /// Warns of a domain whose reserving rules have too many different prices.

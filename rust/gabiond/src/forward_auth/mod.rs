@@ -18,13 +18,13 @@ use axum::http::{HeaderValue, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
 use crate::config::ForwardAuth;
-use crate::engine::Port;
 use crate::http_port::Refusals;
 use crate::member::Member;
 use crate::protocol::{Code, RateLimitResponse};
 use crate::service::Service;
 use crate::{json, metadata};
 pub(crate) use connection::serve;
+use gabion::remote::Caller;
 use gabion_pipeline::stats::Cause;
 
 /// What all connections share.
@@ -37,7 +37,7 @@ struct Endpoint {
 impl Endpoint {
     fn new(member: Arc<Member>) -> Self {
         Self {
-            service: Service::new(Arc::new(member.engine().for_port(Port::ForwardAuth))),
+            service: member.service().for_caller(Caller::ForwardAuth),
             refusals: Refusals::new(Arc::clone(&member), "forward_auth_refused", "forward-auth"),
             member,
         }
@@ -52,7 +52,14 @@ impl Endpoint {
             return json::health_of(&self.member);
         }
         // The settings are read for each call, since a reload can change them.
-        let Some(settings) = self.member.engine().policy().settings.forward_auth.clone() else {
+        let Some(settings) = self
+            .member
+            .limiter()
+            .policy()
+            .responder()
+            .forward_auth
+            .clone()
+        else {
             let why = "a reload removed forward_auth; restore it, or restart to close the port";
             return self.refuse(
                 peer,

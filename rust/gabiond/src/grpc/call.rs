@@ -22,7 +22,7 @@ use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap, MetadataValue};
 
 use super::deadline::TIMEOUT;
 use super::{Client, Server};
-use crate::engine::lease_of;
+use crate::leases::lease_of;
 use crate::limits::METADATA_VALUE_BYTES;
 use crate::net::Failure;
 use crate::protocol::{RateLimitRequest, RateLimitResponse};

@@ -7,7 +7,6 @@
 
 mod ports;
 mod process;
-mod values;
 
 use std::fmt;
 
@@ -20,9 +19,8 @@ use crate::net::Failure;
 /// Appends the families to a page.
 pub(crate) fn write(member: &Member, page: &mut Page<'_, '_>) -> fmt::Result {
     ports::write(member.ports(), page)?;
-    values::write(member, page)?;
     process::write(page, member.started_at())?;
-    let tally = member.engine().tally();
+    let tally = member.limiter().tally();
     // gRPC statuses are not counted as such, but follow from other counts. A call whose decision
     // panicked is answered OK.
     let refused = tally.of_cause(Cause::NoDomain) + tally.of_cause(Cause::NoDescriptors);
@@ -51,13 +49,13 @@ pub(crate) fn write(member: &Member, page: &mut Page<'_, '_>) -> fmt::Result {
         "Descriptors that matched no rule",
         tally.unmatched.get(),
     )?;
-    let (logged, throttled) = member.observer().denials_logged();
+    let denials = member.limiter().denial_queue();
     page.counters(
         "gabion_denials",
         "Denials, including dry runs, that were logged (written) or not (thinned)",
         [
-            ([("log", "written")], logged),
-            ([("log", "thinned")], throttled),
+            ([("log", "written")], denials.logged()),
+            ([("log", "thinned")], denials.dropped()),
         ],
     )
 }

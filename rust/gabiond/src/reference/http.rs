@@ -36,7 +36,7 @@ struct StatsdTask {
 impl Exporters {
     /// Does nothing unless the process runs on the reference service's environment.
     pub(crate) fn start(member: &Arc<Member>) -> Self {
-        let Some(process) = member.engine().process else {
+        let Some(process) = member.service().process() else {
             return Self::default();
         };
         // Notices are logged at the info level, which that service's default level hides. They are
@@ -100,12 +100,13 @@ fn debug_page(member: &Member, stats: Option<&Stats>, path: &str) -> Option<Stri
     match path {
         "/" => Some(INDEX.to_owned()),
         "/rlconfig" => {
-            let policy = member.engine().policy();
-            let formatter = member.engine().observer().formatter();
-            let dump = policy
+            let policy = member.limiter().policy();
+            let formatter = &member.limiter().samples().formatter;
+            let responder = policy.responder();
+            let dump = responder
                 .reference
                 .as_ref()
-                .map(|reference| reference.dump(policy.active(), formatter));
+                .map(|reference| reference.dump(responder.active(), formatter));
             Some(dump.unwrap_or_default())
         }
         "/stats" => {
@@ -118,7 +119,7 @@ fn debug_page(member: &Member, stats: Option<&Stats>, path: &str) -> Option<Stri
 }
 
 fn totals(stats: &Stats, member: &Member) -> Totals {
-    stats.counters(member.engine().tally(), &member.reloads())
+    stats.counters(member.limiter().tally(), &member.reloads())
 }
 
 /// Serves text pages. As in the reference service, a port that is taken does not stop the process.

@@ -120,7 +120,7 @@ impl Reloader {
             };
             // Let the console's chart read the counters. Without gossip, no other thread wakes to
             // do so.
-            member.runtime.events().history().timeline.tick();
+            member.runtime().events().history().timeline.tick();
         }
     }
 
@@ -147,7 +147,7 @@ impl Reloader {
         Some(match applied {
             Ok(applied) => {
                 let summary = log_applied(&member, why, &applied);
-                member.runtime.record_reload(None);
+                member.runtime().record_reload(None);
                 Ok(summary)
             }
             Err(errors) => {
@@ -156,10 +156,10 @@ impl Reloader {
                     "{why}: the new configuration was refused; the active one stays: {errors}"
                 );
                 member
-                    .runtime
+                    .runtime()
                     .events()
                     .emit(Event::reload_refused(&message));
-                member.runtime.record_reload(Some(errors.clone()));
+                member.runtime().record_reload(Some(errors.clone()));
                 Err(errors)
             }
         })
@@ -188,8 +188,8 @@ fn cpu_time() -> std::time::Duration {
 /// caps the number of changes itself.
 fn log_applied(member: &Member, why: &str, applied: &Applied) -> String {
     let summary = format!("{why}: {applied}");
-    let event = Event::reloaded(&summary, member.engine().policy().rules());
-    member.runtime.events().emit(event);
+    let event = Event::reloaded(&summary, member.limiter().policy().rules());
+    member.runtime().events().emit(event);
     for change in applied.changes.iter().take(CHANGES_LOGGED) {
         tracing::info!(target: RELOAD_TARGET, event = "rule_changed", "reload: {change}");
     }

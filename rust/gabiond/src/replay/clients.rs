@@ -133,7 +133,7 @@ impl Clients {
                     };
                     let rule = RuleIdx::try_from(rule).map_err(|error| error.to_string())?;
                     let key = Key::new(a, b);
-let client = resident.entry(ClientId { rule, key }).or_default();
+                    let client = resident.entry(ClientId { rule, key }).or_default();
                     client.add(&part, || String::from_utf8_lossy(name).into_owned());
                     Ok(())
                 },

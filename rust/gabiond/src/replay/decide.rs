@@ -254,9 +254,14 @@ impl<'p> Decider<'p> {
                 client.last_denial = now;
             }
             client.bans = u64::from(is_real && check.ban == BanState::Began);
-            self.clients.add(ClientId { rule: check.rule, key: check.key }, &client, || {
-                client_name(policy, check, request)
-            })?;
+            self.clients.add(
+                ClientId {
+                    rule: check.rule,
+                    key: check.key,
+                },
+                &client,
+                || client_name(policy, check, request),
+            )?;
         }
         Ok(summary.denied)
     }

@@ -108,7 +108,10 @@ fn binding(text: &str) -> Result<Binding, &'static str> {
     let (name, field) = text
         .split_once('=')
         .ok_or("write it like user=http_x_user")?;
-    Ok(Binding { attribute: name.to_owned(), field: field.trim_start_matches('$').to_owned() })
+    Ok(Binding {
+        attribute: name.to_owned(),
+        field: field.trim_start_matches('$').to_owned(),
+    })
 }
 
 fn duration_ns(text: &str) -> Result<u64, String> {
@@ -199,7 +202,10 @@ impl Replay {
             None => rule.policy()?,
         };
         policy.bindings.clone_from(&self.bind);
-        for Binding { attribute: name, .. } in &self.bind {
+        for Binding {
+            attribute: name, ..
+        } in &self.bind
+        {
             if name != "time" && !policy.attributes.contains(name) {
                 let read = policy.attributes.join(", ");
                 return Err(format!("--bind {name}: these rules read only time, {read}"));

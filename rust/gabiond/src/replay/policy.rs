@@ -108,7 +108,9 @@ impl OneRule<'_> {
     }
 
     fn binds_client_ip(&self) -> bool {
-        self.bindings.iter().any(|binding| binding.attribute == "client_ip")
+        self.bindings
+            .iter()
+            .any(|binding| binding.attribute == "client_ip")
     }
 
     /// A policy that derives `client_ip` with these options of `client_address`, if any are given.

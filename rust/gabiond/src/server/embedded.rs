@@ -24,7 +24,7 @@ impl Embedded {
         let json = json_gate(&config)?;
         let body_bytes = config.server.max_request_bytes;
         let member = Arc::new(Member::start(config)?);
-        member.runtime.respond_for(&member);
+        member.runtime().respond_for(&member);
         announce(&member, [None, admin.as_ref(), json.as_ref(), None], None).await?;
         tokio::spawn(write_logs(Arc::clone(&member)));
         let (stop, stopped) = watch::channel(false);

@@ -15,8 +15,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::service::Interceptor;
 
-use crate::engine::Engine;
 use crate::net::View;
+use crate::responder::Limiter;
 use gabion_pipeline::stats::Tally;
 
 /// Traffic counts as gone after a fifth of `drain_timeout` without calls, or after this time if
@@ -45,15 +45,15 @@ impl Interceptor for HealthChecks {
 pub(super) async fn wait(
     checks: &HealthChecks,
     grpc_port: Option<&View>,
-    engine: &Engine,
+    limiter: &Limiter,
     drain_timeout: Duration,
 ) {
     let deadline = Instant::now() + drain_timeout / 2;
     if let Some(port) = grpc_port {
-        wait_for_callers(checks, port, engine.tally(), drain_timeout).await;
+        wait_for_callers(checks, port, limiter.tally(), drain_timeout).await;
     }
     // A *parked* call waits in a queue, or for the member that owns its key.
-    while engine.owners().has_parked() && Instant::now() < deadline {
+    while limiter.engine().owners.has_parked() && Instant::now() < deadline {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

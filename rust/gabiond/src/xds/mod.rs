@@ -149,9 +149,9 @@ impl Client<'_> {
     /// and the status.
     fn refuse(&self, error: String) {
         let message = format!("an xDS update cannot be decoded; keeping the active rules: {error}");
-        let events = self.member.runtime.events();
+        let events = self.member.runtime().events();
         events.emit(Event::reload_refused(&message));
-        self.member.runtime.record_reload(Some(error));
+        self.member.runtime().record_reload(Some(error));
     }
 
     /// Applies an update. One that was just rejected is rejected again after a pause, without a
@@ -175,7 +175,10 @@ impl Client<'_> {
                 Err(error)
             }
         };
-        self.rejected = result.clone().err().map(|error| Rejected { files: update, error });
+        self.rejected = result.clone().err().map(|error| Rejected {
+            files: update,
+            error,
+        });
         result
     }
 

@@ -3,7 +3,7 @@
 //! Every adapter takes the same four steps:
 //!
 //! 1. It *refuses* a request that any rule would deny by this member's counts.
-//! 2. It *delays* the request. (gabiond delays nothing.)
+//! 2. It *delays* the request.
 //! 3. It *queues* the request.
 //! 4. It *takes* the request's slots and its other hits.
 //!

@@ -282,6 +282,9 @@ fn open_shared(region: &Region, ready: &Ready) -> Result<(), String> {
     let mut shared = Shared::open(ready.settings.serves_admin, |at, n| region.slice(at, n))?;
     // Sampled keys are masked, shown or hashed as `gabion_observe_values` says.
     shared.samples.formatter = Disclosure::of(&ready.settings.formatter).formatter();
+    let rules = ready.catalog.table.rules();
+    shared.samples.values.prepare(rules);
+    shared.samples.values.retain(rules);
     ready.shared.get_or_init(|| Arc::new(shared));
     Ok(())
 }

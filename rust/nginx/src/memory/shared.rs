@@ -4,9 +4,8 @@
 //! in a zone of its own. `ffi::shm` maps the zone if a location serves metrics or the admin API,
 //! and calls `Shared::open` for each configuration.
 //!
-//! The zone has a header, then a histogram of sampled decision times. With `gabion_admin`, two
-//! parts follow: the *mailbox*, which carries commands to the worker that runs gossip, and sketches
-//! of the busiest keys.
+//! The zone has a header, a histogram of sampled decision times, and the counts of `metric_values`.
+//! With `gabion_admin`, two parts follow: the [`Mailbox`], and sketches of the busiest keys.
 
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use gabion_admin::instance::ReloadRecord;
 use gabion_driver::monotonic_ns;
 use gabion_observe::sampling::text::Formatter;
 use gabion_observe::sampling::{EVERY_DEFAULT, KeySketches, Latency, Samples};
+use gabion_observe::values::{SERIES_DEFAULT, ValueCounts};
 use gabion_table::{Mem, RawMem};
 
 use crate::leader::mailbox::Mailbox;
@@ -37,7 +37,7 @@ pub(crate) struct Shared {
 
 impl Shared {
     /// The name of its zone. It changes with the layout.
-    pub(crate) const ZONE: &str = "gabion-instance-1";
+    pub(crate) const ZONE: &str = "gabion-instance-2";
 
     /// The memory needed. Most of it is never touched.
     pub(crate) fn bytes(admin: bool) -> usize {
@@ -46,7 +46,7 @@ impl Shared {
         } else {
             0
         };
-        HEADER_BYTES + Latency::BYTES + of_admin
+        HEADER_BYTES + Latency::BYTES + ValueCounts::bytes(SERIES_DEFAULT) + of_admin
     }
 
     /// Opens zeroed or existing memory. `slice` maps a first word and a count of words.
@@ -65,6 +65,7 @@ impl Shared {
         };
         let header = next(HEADER_BYTES)?;
         let latency = next(Latency::BYTES)?;
+        let values = next(ValueCounts::bytes(SERIES_DEFAULT))?;
         let mut mailbox = None;
         let mut keys = None;
         if admin {
@@ -81,6 +82,7 @@ impl Shared {
                 formatter: Formatter::new(true),
                 latency: Latency::new(latency),
                 keys: keys.map(KeySketches::new),
+                values: ValueCounts::shared(SERIES_DEFAULT, values),
             },
         })
     }

@@ -235,7 +235,7 @@ impl Member {
     /// threads' counts first.
     #[inline(always)]
     fn count(turn: &Turn<'_>, decision: &Decision<'_>) {
-        let tally = &turn.engine.warnings.tally;
+        let tally = &turn.services.warnings.tally;
         tally.requests(!decision.is_allowed()).add(1);
     }
 
@@ -269,7 +269,7 @@ impl Member {
                 Some((progress, unusual)) => {
                     values.as_request(request.hits, sampled_at, |request| {
                         if let Some(matched) = unusual {
-                            request.report_match(turn.engine, reporter, 0, matched);
+                            request.report_match(turn.services, reporter, 0, matched);
                         }
                         request.conclude_run(turn, reporter, progress, Some(context))
                     })

@@ -7,13 +7,14 @@
 //! the other rules. The first charge stays even if the second decision denies. spec: que-14
 //!
 //! Each attempt selects all rules into a batch, with one *check* for each. `put_delay_first` then
-//! removes the checks of the other decision, and `Delayed::follow` advances the stage afterwards.
+//! removes the checks of the other decision, and `advance_stage` follows that decision.
+
+use std::time::Duration;
 
 use gabion_pipeline::lifecycle::{Estimate, First, delay_first};
 use gabion_rule::Key;
 
 use super::OpenRequest;
-use crate::in_flight::Flight;
 use crate::limiter::decision::{Decision, Earlier};
 use crate::limiter::request::Request;
 use gabion_pipeline::Batch;
@@ -24,16 +25,18 @@ pub(super) struct Delayed {
     /// change them.
     keys: Vec<Key>,
     stage: Stage,
+    /// The figures of the first [`Decision`], if that has admitted the request.
+    earlier: Option<Earlier>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     /// The rules with `delay` have yet to be decided.
     Undecided,
-    /// The rules with `delay` have admitted the request, whose other rules are next. `Earlier` has
-    /// the figures of that decision.
-    Admitted(Earlier),
-    /// The request is decided. It is `None` if the first decision has denied the request.
-    Done(Option<Earlier>),
+    /// The rules with `delay` have admitted the request, whose other rules are next.
+    Admitted,
+    /// The request is decided.
+    Done,
 }
 
 impl Request<'_> {
@@ -48,7 +51,7 @@ impl Request<'_> {
         now_ns: u64,
     ) {
         if let Some(delayed) = &open.delayed {
-            let is_first = matches!(delayed.stage, Stage::Undecided);
+            let is_first = delayed.stage == Stage::Undecided;
             let keys = &delayed.keys;
             batch
                 .checks
@@ -68,45 +71,51 @@ impl Request<'_> {
             open.delayed = Some(Box::new(Delayed {
                 keys: batch.checks.iter().map(|check| check.key).collect(),
                 stage: Stage::Undecided,
+                earlier: None,
             }));
         }
     }
 }
 
-impl Delayed {
-    /// Advances the stage after a decision. If the first decision admits, the request goes on to
-    /// its other rules. The second decision is amended to describe both.
-    pub(super) fn follow(&mut self, decision: &mut Decision<'_>, flight: &mut Flight) {
-        self.stage = match self.stage {
-            Stage::Undecided if decision.is_allowed() => {
-                // This suspends the request for its delay, if it has one.
-                flight.go_on(decision.delay());
-                Stage::Admitted(decision.earlier())
-            }
-            Stage::Admitted(earlier) => {
-                decision.follow(&earlier);
-                Stage::Done(Some(earlier))
-            }
-            Stage::Undecided | Stage::Done(_) => Stage::Done(None),
-        };
-    }
-}
-
 impl OpenRequest {
+    /// Follows a decision. If the rules with `delay` have admitted the request, it goes on to its
+    /// other rules, and is first parked for any `delay`.
+    pub(in crate::limiter) fn advance_stage(&mut self, is_allowed: bool, delay: Option<Duration>) {
+        let Some(delayed) = &mut self.delayed else {
+            return;
+        };
+        if delayed.stage == Stage::Undecided && is_allowed {
+            self.flight.go_on(delay);
+            delayed.stage = Stage::Admitted;
+        } else {
+            delayed.stage = Stage::Done;
+        }
+    }
+
+    /// Advances the stage, and amends the second decision so that it describes both.
+    pub(in crate::limiter) fn follow_delay(&mut self, decision: &mut Decision<'_>) {
+        let Some(delayed) = &mut self.delayed else {
+            return;
+        };
+        match &delayed.earlier {
+            Some(earlier) => decision.follow(earlier),
+            None if decision.is_allowed() => delayed.earlier = Some(decision.earlier()),
+            None => {}
+        }
+        self.advance_stage(decision.is_allowed(), decision.delay());
+    }
+
     /// Whether the request has yet to be decided under its rules without `delay`.
     #[inline]
-    pub(super) fn is_halfway(&self) -> bool {
+    pub(in crate::limiter) fn is_halfway(&self) -> bool {
         let delayed = self.delayed.as_deref();
-        delayed.is_some_and(|delayed| matches!(delayed.stage, Stage::Admitted(_)))
+        delayed.is_some_and(|delayed| delayed.stage == Stage::Admitted)
     }
 
     /// The rule that has delayed a request before its last `decision`.
     #[inline]
     #[cfg_attr(not(feature = "exact"), allow(dead_code))] // only an async check asks
     pub(crate) fn delayed_by<'l>(&self, decision: &Decision<'l>) -> Option<&'l str> {
-        match &self.delayed.as_deref()?.stage {
-            Stage::Done(Some(earlier)) => decision.delayed_earlier_by(earlier),
-            _ => None,
-        }
+        decision.delayed_earlier_by(self.delayed.as_deref()?.earlier.as_ref()?)
     }
 }

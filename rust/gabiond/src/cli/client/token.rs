@@ -149,7 +149,11 @@ mod tests {
         for (local, peer, destination) in [
             ("127.0.0.1", "127.0.0.2", Destination::ThisMachine),
             ("::1", "::1", Destination::ThisMachine),
-            ("::ffff:127.0.0.1", "::ffff:127.0.0.2", Destination::ThisMachine),
+            (
+                "::ffff:127.0.0.1",
+                "::ffff:127.0.0.2",
+                Destination::ThisMachine,
+            ),
             ("192.0.2.1", "192.0.2.1", Destination::ThisMachine),
             ("192.0.2.1", "192.0.2.2", Destination::Elsewhere),
             ("2001:db8::1", "2001:db8::2", Destination::Elsewhere),

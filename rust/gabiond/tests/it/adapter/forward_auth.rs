@@ -202,7 +202,7 @@ fn rules_that_need_the_end_of_a_request_hold_nothing_and_are_warned_about() {
 - {{name: open, {rule}, concurrency: 1}}
 - {{name: failed, {rule}, rate: 1r/h, pace: exact, charge: {{after: response, status: [401]}}}}
 - {{name: tokens, {rule}, rate: 4r/h, pace: exact, reserve: true}}
-- {{name: paced, {rule}, rate: 1r/h, burst: 9, delay: 0}}
+- {{name: paced, {rule}, rate: 1r/h, burst: 9, delay: 5}}
 - {{name: turns, {rule}, rate: 99r/h, queue: {{size: 1, timeout: 1ms, fair_by: team}}}}
 - {{name: plan, domain: edge, match: request, descriptors: [{{key: plan}}], rate: 1r/h}}"
     );
@@ -210,7 +210,7 @@ fn rules_that_need_the_end_of_a_request_hold_nothing_and_are_warned_about() {
         "open: forward auth never sees the end of a request",
         "failed: forward auth never sees the response",
         "tokens: forward auth never sees the real cost",
-        "paced: forward auth does not delay",
+        "paced: forward auth makes the proxy wait for this rule's delay",
         "forward auth has no attribute plan, so it skips",
         "forward auth has no attribute team, so all its waiters share one turn",
     ];

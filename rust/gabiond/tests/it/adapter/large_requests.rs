@@ -14,12 +14,12 @@ const PICKED: &str = "- {name: user, domain: d, match: request, rate: 2r/h, \
 /// How many of five such requests are admitted; nothing may fail open.
 fn admitted(rules: &str, descriptors: Vec<RateLimitDescriptor>) -> usize {
     let (member, request) = (in_process(rules), request("d", descriptors));
-    let engine = member.engine();
+    let service = member.service();
     let passed = (0..5)
-        .filter(|_| engine.answer(&request).overall_code() == Code::Ok)
+        .filter(|_| service.answer(&request).overall_code() == Code::Ok)
         .count();
     assert_eq!(
-        Cause::ALL.map(|cause| engine.tally().of_cause(cause)),
+        Cause::ALL.map(|cause| member.limiter().tally().of_cause(cause)),
         [0; 17]
     );
     passed
@@ -52,9 +52,9 @@ fn the_last_of_many_descriptors_counts_and_its_denial_charges_no_other() {
             "d",
             [wide(count), vec![descriptor(&[("tight", "x")])]].concat(),
         );
-        let got = [(); 3].map(|()| member.engine().answer(&call).overall_code());
+        let got = [(); 3].map(|()| member.service().answer(&call).overall_code());
         assert_eq!(got, [Code::Ok, Code::Ok, Code::OverLimit], "{count}");
-        let after = member.engine().answer(&request("d", wide(count))).statuses;
+        let after = member.service().answer(&request("d", wide(count))).statuses;
         assert!(
             after.iter().all(|status| status.limit_remaining == 997),
             "{count}"

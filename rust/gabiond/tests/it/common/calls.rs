@@ -80,7 +80,7 @@ impl Calls for Member {
 
 impl Calls for gabion_server::member::Member {
     fn hit(&self, text: &str) -> RateLimitResponse {
-        self.engine().answer(&call(text))
+        self.service().answer(&call(text))
     }
 }
 

@@ -138,7 +138,7 @@ fn check_refuses_what_start_up_refuses_in_the_same_words() {
 fn idle_rules_leave_the_table_to_a_busy_one() {
     let member = in_process(&tenants(1_000));
     let ask = |n: u32| request("d", vec![descriptor(&[("ip", &(n % 5_000).to_string())])]);
-    let answers = (0..15_000).map(|n| member.engine().answer(&ask(n)).overall_code());
+    let answers = (0..15_000).map(|n| member.service().answer(&ask(n)).overall_code());
     assert_eq!(answers.filter(|code| *code == Code::Ok).count(), 10_000);
 }
 

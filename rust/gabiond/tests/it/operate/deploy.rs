@@ -186,7 +186,7 @@ fn named_in(text: &str) -> impl Iterator<Item = &str> {
 
 /// Whether an expression needs a family that nginx lacks. Its tests require all other families.
 pub(crate) fn is_gabiond_only(expr: &str) -> bool {
-    let own = "process_ _port_ _tls_ _grpc_ _rule_value_ _descriptors_total _denials_total _xds_";
+    let own = "process_ _port_ _tls_ _grpc_ _descriptors_total _denials_total _xds_";
     own.split(' ').any(|part| expr.contains(part))
 }
 

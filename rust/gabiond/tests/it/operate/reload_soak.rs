@@ -82,7 +82,7 @@ impl Load<'_> {
     }
 
     fn member_raced(&self) -> bool {
-        self.member.engine().tally().of_cause(Cause::ReloadRace) > 0
+        self.member.limiter().tally().of_cause(Cause::ReloadRace) > 0
     }
 }
 
@@ -140,7 +140,7 @@ fn fifty_reloads_under_load_admit_exactly_the_limit() {
         while load.hit(i) {}
     }
     assert!(done.kept >= 9 && done.carried >= 39, "{} kept", done.kept);
-    let tally = member.engine().tally();
+    let tally = member.limiter().tally();
     let undecided = Cause::ALL
         .into_iter()
         .filter(|cause| *cause != Cause::ReloadRace);

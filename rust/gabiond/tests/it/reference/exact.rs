@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 use gabion_server::config::{Config, Variables};
 use gabion_server::protocol::RateLimitService as _;
-use gabion_server::{service::Service, snapshot};
+use gabion_server::snapshot;
 use tokio::task::JoinHandle;
 
 use crate::common::*;
@@ -128,9 +128,9 @@ fn any_member_takes_the_report_of_a_response() {
 async fn the_tonic_service_asks_owners_and_the_synchronous_one_does_not() {
     let config = Config::parse("g", &format!("{PATIENT}{RULES}"), &Variables::default());
     let member = gabion_server::member::Member::start(config.unwrap()).unwrap();
-    let service = Service::new(member.engine().clone());
+    let service = member.service();
     let granted = || snapshot::of(&member)["exact"]["decisions"]["granted"].clone();
-    assert_eq!(service.decide(&call("d k=a")).unwrap().overall_code(), OK);
+    assert_eq!(service.answer(&call("d k=a")).overall_code(), OK);
     assert_eq!(granted(), 0);
     let answer = service.should_rate_limit(tonic::Request::new(call("d k=a")));
     assert_eq!(answer.await.unwrap().get_ref().overall_code(), OK);

@@ -164,16 +164,16 @@ fn random_requests_are_all_or_nothing() {
     for seed in 1..=200 {
         println!("seed {seed}");
         let (member, mut model, mut random) = (member(), Model::default(), Random(seed));
-        let engine = member.engine();
+        let service = member.service();
         for _ in 0..60 {
             let (charges, sent) = random_request(&mut random);
             let over = model.decide(&charges);
-            let answer = engine.answer(&sent);
+            let answer = service.answer(&sent);
             model.check(&charges, &over, &answer);
             allowed += u32::from(over.is_empty());
             denied += u32::from(!over.is_empty());
         }
-        let tally = engine.tally();
+        let tally = member.limiter().tally();
         assert_eq!(tally.allowed.get() + tally.denied.get(), 60);
     }
     assert!(

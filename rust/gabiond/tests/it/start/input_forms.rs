@@ -31,7 +31,7 @@ fn an_explicit_error_budget_wins_over_the_members_default() {
         ("rate: 1r/h", 200_000),
         ("rate: 1r/h, error_budget: 1%", 10_000),
     ] {
-        let policy = in_process(&(rule(options) + gossip)).engine().policy();
+        let policy = in_process(&(rule(options) + gossip)).limiter().policy();
         assert_eq!(policy.rules().rules()[0].error_budget_ppm(), ppm);
     }
 }

@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 
+use gabion::runtime::Policy as _;
+
 use crate::common::*;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -95,7 +97,7 @@ proptest! {
                     let code = if *count > limits[at] { Code::OverLimit } else { Code::Ok };
                     expected.push((code, limits[at].saturating_sub(*count)));
                 }
-                let statuses = member.engine().answer(&call).statuses.into_iter();
+                let statuses = member.service().answer(&call).statuses.into_iter();
                 let got: Vec<_> = statuses.map(|s| (s.code(), s.limit_remaining.into())).collect();
                 prop_assert_eq!(got, expected);
             }
@@ -117,7 +119,7 @@ fn only_the_rule_with_overdraft_records_a_denied_request() {
         let member = in_process(&(native("rate: 10r/d, overdraft: true") + other));
         member.hit(&format!("d{} b=v*5", " a=v*11".repeat(copies)));
         member.expect("d a=v*0 b=v*0", "tokens 0 OVER, calls 50");
-        assert_eq!(member.engine().policy().counts(0).hits, 11 * copies as u64);
+        assert_eq!(member.limiter().policy().counts(0).hits, 11 * copies as u64);
     }
 }
 

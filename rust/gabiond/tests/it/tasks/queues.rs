@@ -1,5 +1,6 @@
 //! Queues in running members: releases at other members, deadlines, hang-ups and stops.
 
+mod delays;
 mod rates;
 
 use std::time::{Duration, Instant};
@@ -182,17 +183,6 @@ limits:\n- {{name: few, {QUEUED}, limit_from: plan}}",
     );
     let raise = |_: &Member| std::fs::rename(dir.file("next.txt", "a 2\n"), &list).unwrap();
     assert_waiters_follow(&config, raise).await;
-}
-
-#[test]
-fn check_and_the_log_say_that_delay_is_ignored() {
-    let config = "limits:\n- {name: paced, domain: d, descriptors: [{key: k}], rate: 1r/h,
-   burst: 9, delay: 0}";
-    let parts = ["g.yaml:2:", "paced: gabiond ignores delay", "with queue"];
-    check(config).unwrap().assert_contains_all(&parts);
-    let member = Member::start(config);
-    member.log_line(parts[1]).assert_contains("WARN");
-    assert_eq!(member.admits("d k=a"), 9);
 }
 
 #[test]

@@ -150,7 +150,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
                 if finding.check.notifies {
                     // The event has no text of the key, whose variables may have changed since the
                     // admission.
-                    self.notify(finding, now_ns, None);
+                    self.notify_without_key(finding, now_ns);
                 }
             },
         });

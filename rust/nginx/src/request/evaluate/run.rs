@@ -21,6 +21,7 @@ use std::hint::cold_path;
 use std::time::Instant;
 
 use gabion_admit::headers::Shown;
+use gabion_observe::recorder::has_options;
 use gabion_pipeline::lifecycle::{self, First};
 use gabion_pipeline::run::{Charged, Progress, Sole};
 use gabion_pipeline::stats::Counter;
@@ -320,8 +321,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
             let outcome = (finding.check.rule, finding.counter());
             scratch.outcomes.push(outcome);
             self.record(finding, denied, Counter::Denied);
-            if finding.check.notifies {
-                self.notify(finding, now_ns, Some(&|| self.key_name(finding.check.rule)));
+            if has_options(&self.catalog.table, finding.check) {
+                self.recorder().rule_options(finding, denied, now_ns);
             }
             status = status.after(finding);
             // A finding's figures have 32 bits. Keep the check if its limit may be larger, as when

@@ -1,31 +1,21 @@
-//! Samples decisions for the latency histogram and the admin API's `keys`, and records denials
-//! and thresholds.
-//!
-//! One decision in many is sampled, and stands for all of them. A key that is over its limit is
-//! recorded every time. Counters hold only hashes, so a key's text is rebuilt from the request's
-//! variables when something needs it.
+//! Passes decisions to the shared [`Recorder`], and formats nginx's keys for it.
 //!
 //! The evaluator calls `start_sample` before each decision and `finish_sample` after it. Everything
-//! else here is off the request's fast path. A *finding* is the result of one rule for one key, and
-//! the *history* is the record of recent activity that the admin API shows.
-//!
-//! A *zone* is the shared memory with a rule's counters. A *ban* blocks a key for some time after
-//! its rule has denied it, or blocks a network at an operator's command.
+//! else here is off the request's fast path.
 
 use std::hint::cold_path;
 use std::time::Instant;
 
-use gabion_driver::monotonic_ns;
-use gabion_observe::denied::Denial;
 use gabion_observe::events::Decided;
-use gabion_observe::history::{History, Occasion};
+use gabion_observe::history::History;
 use gabion_observe::masking::{Disclosure, Name};
-use gabion_observe::sampling::text::Text;
-use gabion_observe::sampling::{KeySample, is_due};
+use gabion_observe::recorder::{self, Delayed, Denials, Recorder};
+use gabion_observe::sampling::is_due;
+use gabion_observe::sampling::text::Formatter;
 use gabion_pipeline::activity::UNMATCHED_MIN;
-use gabion_pipeline::bans::BanState;
+use gabion_pipeline::caller::Caller;
 use gabion_pipeline::stats::Said;
-use gabion_pipeline::{Finding, Rules as _, Summary};
+use gabion_pipeline::{Check, Entry, Finding, Rules as _, Summary};
 use gabion_rule::RuleIdx;
 use gabion_table::RawMem;
 
@@ -33,7 +23,37 @@ use super::{Delay, Evaluator, RequestContext, Warning};
 use crate::admin::{has_secret_key, key_text};
 use crate::memory::zone::Zone;
 
+impl<R: RequestContext> recorder::Request for Evaluator<'_, R> {
+    fn read_key<T>(&self, check: &Check, read: impl FnOnce(&[Entry<'_>]) -> T) -> Option<T> {
+        self.with_key(check.rule, read)
+    }
+
+    fn key_name(&self, check: &Check, formatter: &Formatter) -> Option<Name> {
+        self.name_of_key(check.rule, formatter)
+    }
+
+    fn describe_client(&self, checks: &[Check], caller: &mut Caller) {
+        self.describe(checks, caller);
+    }
+}
+
 impl<R: RequestContext> Evaluator<'_, R> {
+    #[inline]
+    pub(super) fn recorder(&self) -> Recorder<'_, Self, Self> {
+        Recorder {
+            policy: self,
+            table: &self.catalog.table,
+            request: self,
+            formatter: &self.settings.formatter,
+            samples: self.samples,
+            events: crate::memory::events::get(),
+            denials: Denials::ListedAndRanked,
+            // A text is worth keeping if `gabion_admin` shows it here, or if a counter secret
+            // protects it on its way to other members.
+            keeps_texts: self.settings.serves_admin || self.settings.has_key_secret(),
+        }
+    }
+
     /// The time at which this decision starts, if it is sampled.
     #[inline(always)]
     pub(super) fn start_sample(&self) -> Option<Instant> {
@@ -54,65 +74,22 @@ impl<R: RequestContext> Evaluator<'_, R> {
     }
 
     /// Records the latency and the client of a sampled decision (one with a `start`), and its keys.
-    ///
-    /// The *client* is the address to which a ban of a network would apply. `describe` puts that
-    /// address and the forwarded headers into `caller`. From those the history lists the busiest
-    /// networks, and learns whether a ban would hit a proxy instead. Only the first evaluation does
-    /// this, so that a request with several stages or redirects counts once.
     #[cold]
     fn sample(&self, start: Option<Instant>, summary: Summary<'_>) {
+        let recorder = self.recorder();
         if let (Some(samples), Some(start)) = (self.samples, start) {
             samples.latency.record(start.elapsed());
-            if let Some(events) = crate::memory::events::get()
-                && self.request.is_first_evaluation()
-            {
-                let checks = summary.findings().map(|finding| finding.check);
-                let history = events.history();
-                history.note_client(samples, checks, |caller| self.describe(summary, caller));
+            // A request with several stages or redirects counts once.
+            if self.request.is_first_evaluation() {
+                recorder.client(summary.checks());
             }
         }
         for finding in summary.findings() {
-            // A dry run's denial is over the limit too.
-            let over = finding.said() != Said::Allowed;
-            if over {
+            if finding.said() != Said::Allowed {
                 self.record_denial(finding);
             }
-            if over || start.is_some() {
-                self.sample_key(finding, over);
-            }
+            recorder.key(finding, start.is_some());
         }
-    }
-
-    /// Records a key for the list of the busiest. A key that is `over` its limit is recorded each
-    /// time, so it has a weight of 1. Any other key is recorded only when it is sampled, and so
-    /// stands for `every` requests.
-    fn sample_key(&self, finding: Finding<'_>, over: bool) {
-        let Some(samples) = self.samples else {
-            return;
-        };
-        // The list exists only with `gabion_admin`, so `keeps_texts` is true below.
-        let Some(keys) = &samples.keys else {
-            return;
-        };
-        let check = finding.check;
-        let sample = KeySample {
-            identity: &self.bound(check.rule).identity,
-            key: check.key,
-            generation: self.generation(check.rule),
-            hits: check.hits,
-            limit: finding.charge.verdict.reading.limit,
-            over,
-            weight: if over { 1 } else { samples.every },
-        };
-        keys.record(&sample, monotonic_ns(), || {
-            self.key_text(check.rule).unwrap_or_default()
-        });
-    }
-
-    /// Whether a key's text is kept with a denial or a delay: if `gabion_admin` shows it here, or a
-    /// counter secret protects it on its way to other members. `record_denial` has one exception.
-    fn keeps_texts(&self) -> bool {
-        self.settings.serves_admin || self.settings.has_key_secret()
     }
 
     /// Adds a delayed request to the history that the admin API shows.
@@ -124,24 +101,17 @@ impl<R: RequestContext> Evaluator<'_, R> {
         let key = self.with_key(rule, |entries| {
             rules.key(self.hasher, rule, entries, generation)
         });
-        let (Some(events), Some(key)) = (crate::memory::events::get(), key.flatten()) else {
+        let Some(key) = key.flatten() else {
             return;
         };
-        let occasion = Occasion {
-            rules,
+        self.recorder().delay(Delayed {
             rule,
             key,
+            name: &|| self.name_of_key(rule, &self.settings.formatter),
+            delay_ms: delay.ms,
+            is_enforced: delay.is_enforced,
             now_ns: self.zone_time_ns(zone),
-            name: &|| {
-                if self.keeps_texts() {
-                    self.key_name(rule)
-                } else {
-                    None
-                }
-            },
-        };
-        let history = events.history();
-        history.note_delay(occasion, delay.is_enforced, delay.ms);
+        });
     }
 
     /// Called after a request lacked a rule's key. If the rule has never matched, each worker warns
@@ -163,74 +133,37 @@ impl<R: RequestContext> Evaluator<'_, R> {
 
     /// Records a key that is over its limit, for the list of denied keys, for bans and for events.
     pub(super) fn record_denial(&self, finding: Finding<'_>) {
-        let check = finding.check;
-        let Some(zone) = self.zone(check.zone) else {
-            return;
-        };
-        let Some(keys) = zone.table.denied_keys() else {
-            return;
-        };
-        // A rule with `ban` always keeps the text, by which the event of a ban names its key.
-        let has_text = self.keeps_texts() || check.ban != BanState::Off;
-        let denial = Denial {
-            finding,
-            override_name: None,
-            // Other members learn of the denial, unless the rule is `local`.
-            is_shared: self.request.is_shared(check.rule),
-            now_ns: self.zone_time_ns(zone),
-        };
-        // Set if a ban of the client's network caused the denial. The history notes that network.
-        let client = check.banned_client(self, denial.now_ns);
-        denial.record_with(keys, self, crate::memory::events::get(), client, &|| {
-            if has_text {
-                self.key_name(check.rule)
-            } else {
-                None
-            }
-        });
+        if let Some(zone) = self.zone(finding.check.zone) {
+            self.recorder().denial(finding, self.zone_time_ns(zone));
+        }
     }
 
-    /// Raises an event if the key has reached one of the thresholds in its rule's `notify`. See
-    /// [`Decided`].
+    /// Raises an event if the charge that ends a request has reached a threshold of `notify`.
     #[cold]
-    pub(super) fn notify(
-        &self,
-        finding: Finding<'_>,
-        now_ns: u64,
-        name: Option<&dyn Fn() -> Option<Name>>,
-    ) {
+    pub(super) fn notify_without_key(&self, finding: Finding<'_>, now_ns: u64) {
         if let Some(events) = crate::memory::events::get() {
             let decided = Decided {
                 rules: &self.catalog.table,
                 finding,
                 now_ns,
-                name,
+                name: None,
             };
             events.notify(decided, self);
         }
     }
 
-    /// The request's key under a rule as text, with what may be shown of it.
-    pub(super) fn key_name(&self, rule: RuleIdx) -> Option<Name> {
-        Some(Name {
-            text: self.key_text(rule)?,
-            disclosure: Disclosure::of(&self.settings.formatter),
-            is_secret: has_secret_key(self.bound(rule)),
-        })
-    }
-
-    /// The key as text. A value that equals the peer's binary address is shown as that address.
-    fn key_text(&self, rule: RuleIdx) -> Option<Text> {
+    /// The request's key under a rule as text, with what may be shown of it. A value that equals
+    /// the peer's binary address is shown as that address.
+    fn name_of_key(&self, rule: RuleIdx, formatter: &Formatter) -> Option<Name> {
         let peer = std::str::from_utf8(self.request.peer()).ok();
         let peer = peer.and_then(|text| text.parse().ok());
-        self.with_key(rule, |key| {
-            key_text::encode(
-                self.catalog,
-                rule.into(),
-                key,
-                peer,
-                &self.settings.formatter,
-            )
+        let text = self.with_key(rule, |key| {
+            key_text::encode(self.catalog, rule.into(), key, peer, formatter)
+        })?;
+        Some(Name {
+            text,
+            disclosure: Disclosure::of(formatter),
+            is_secret: has_secret_key(self.bound(rule)),
         })
     }
 }

@@ -20,7 +20,7 @@ use arrayvec::ArrayVec;
 use gabion_pipeline::caller::Caller;
 use gabion_pipeline::clients::Client;
 use gabion_pipeline::stats::Cause;
-use gabion_pipeline::{Check, Entry, Rules, Selector, Summary};
+use gabion_pipeline::{Check, Entry, Rules, Selector};
 use gabion_rule::attributes::{AttributeRef, Found, Resolver, Source};
 use gabion_rule::network::hops_in;
 use gabion_rule::{
@@ -423,10 +423,10 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
     ///
     /// To *follow* an address is to record that bans are looked up under it. The comparison shows
     /// whether that address is really a proxy, whose ban would shut out everyone behind it.
-    pub(super) fn describe(&self, summary: Summary<'_>, caller: &mut Caller) {
-        for finding in summary.findings() {
+    pub(super) fn describe(&self, checks: &[Check], caller: &mut Caller) {
+        for check in checks {
             if caller.is_unknown() {
-                self.with_forwarded(finding.check.rule, |lists| {
+                self.with_forwarded(check.rule, |lists| {
                     for list in lists {
                         caller.follow_list(list);
                     }

@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use crate::common::peer::Gabiond;
-use crate::common::server::{Nginx, udp_port, wait_for};
+use crate::common::server::{Folder, Nginx, site, udp_port, wait_for};
 use crate::http::get_with;
 use crate::operate::released_names::{BOTH, GABIOND, NGINX};
 
 /// Families about gabiond's own process and protocol. Its tests list the alerts that use them.
+/// The series by value are here too, since the nginx of `pair` has no rule with `metric_values`.
 const GABIOND_ONLY: &str = "process_ gabion_port_ gabion_tls_ gabion_grpc_ gabion_rule_value_ \
     gabion_descriptors_ gabion_unmatched_descriptors_ gabion_denials_ gabion_xds_";
 
@@ -154,4 +155,48 @@ fn the_manual_has_every_metric_with_its_help() {
         });
         assert!(is_listed, "{family}");
     }
+}
+
+#[test]
+fn all_workers_count_by_value_and_a_reload_keeps_the_counts() {
+    let policy = |values: &str| {
+        format!(
+            "limits:\n- {{name: api, domain: edge, match: request, rate: 1r/w, burst: 2, \
+             descriptors: [{{key: plan}}, {{key: user}}], metric_values: [{values}]}}\n"
+        )
+    };
+    let folder = Folder::new();
+    folder.write("policy.yaml", &policy("plan"));
+    let http = site(
+        "gabion_rules_file policy.yaml; gabion_bind plan $arg_plan; gabion_bind user $arg_user;",
+        "location / { gabion_domain edge; try_files /x.txt =404; }",
+    );
+    let nginx = Nginx::start_in(folder, "2", &http);
+    assert_eq!(nginx.statuses("/?plan=pro&user=ann", 3), [200, 200, 429]);
+    nginx.statuses("/?plan=free&user=bob", 1);
+    nginx.reload(&http);
+    nginx.statuses("/?plan=pro&user=cy", 1);
+    let series = |name: &str, values: &str, count: u64| {
+        let labels = format!("domain=\"edge\",rule=\"api\",values=\"{values}\"");
+        format!("gabion_rule_value_{name}_total{{{labels}}} {count}\n")
+    };
+    let metrics = nginx.get("/metrics").body;
+    for line in [
+        series("allowed", "plan=pro", 3),
+        series("denied", "plan=pro", 1),
+        series("hits", "plan=free", 1),
+        series("allowed", "(others)", 0),
+    ] {
+        assert!(metrics.contains(&line), "{line}{metrics}");
+    }
+
+    nginx.folder.write("policy.yaml", &policy("user"));
+    nginx.reload(&http);
+    nginx.statuses("/?plan=pro&user=cy", 1);
+    let metrics = nginx.get("/metrics").body;
+    assert!(
+        metrics.contains(&series("allowed", "user=cy", 1)),
+        "{metrics}"
+    );
+    assert!(!metrics.contains("plan=pro"), "{metrics}");
 }

@@ -9,13 +9,13 @@ use crate::common::*;
 const MINUTE_MS: u64 = 60_000;
 
 #[derive(Clone, Copy, Debug)]
-enum Port {
+pub(super) enum Port {
     Grpc,
     Json,
     ForwardAuth,
 }
 
-const PORTS: [Port; 3] = [Port::Grpc, Port::Json, Port::ForwardAuth];
+pub(super) const PORTS: [Port; 3] = [Port::Grpc, Port::Json, Port::ForwardAuth];
 
 /// A hit accrues every 15 minutes, so two fit into the timeout.
 fn config(options: &str) -> String {
@@ -31,14 +31,14 @@ limits:
 }
 
 /// A call that has been sent.
-enum Sent {
+pub(super) enum Sent {
     Grpc(JoinHandle<RateLimitResponse>),
     Http(Connection),
 }
 
 impl Port {
     /// Forward auth has no costs, and ignores `hits`.
-    async fn send(self, member: &Member, tenant: &str, hits: u64) -> Sent {
+    pub(super) async fn send(self, member: &Member, tenant: &str, hits: u64) -> Sent {
         let (port, request) = match self {
             Port::Grpc => {
                 let mut client = member.client().await;
@@ -102,7 +102,7 @@ impl Sent {
         Some(wait_ms.to_string().parse().unwrap())
     }
 
-    async fn assert_admitted(self) {
+    pub(super) async fn assert_admitted(self) {
         assert_eq!(self.denied_for_ms().await, None);
     }
 

@@ -45,7 +45,7 @@ cases! {
     columns_are_mixed,
     copied_zone_loses_hits,
     credential_is_shown,
-    delay_is_ignored,
+    delay_paces_gabiond,
     delayed_waiter_keeps_replacement,
     dry_run_queue_seats_part_of_batch,
     error_page_counts_as_get,

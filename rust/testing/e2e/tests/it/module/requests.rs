@@ -262,6 +262,22 @@ fn only_denials_have_headers_by_default() {
 }
 
 #[test]
+fn metric_values_gives_each_value_its_series() {
+    let backend = Backend::start();
+    let proxy = backend.plain(&per_user("rate: 1r/h, burst: 5, metric_values: [user]"));
+    assert_eq!(
+        ["ann", "ann", "bob"].map(|user| proxy.remaining(user)),
+        [4, 3, 4]
+    );
+    let metrics = proxy.admin("GET /metrics", &[]).body;
+    for (user, count) in [("ann", 2), ("bob", 1)] {
+        let labels = format!("domain=\"edge\",rule=\"per_user\",values=\"user={user}\"");
+        let line = format!("gabion_rule_value_allowed_total{{{labels}}} {count}\n");
+        assert!(metrics.contains(&line), "{line}{metrics}");
+    }
+}
+
+#[test]
 fn a_delayed_request_waits_with_its_body_and_may_hang_up() {
     let backend = Backend::start();
     let proxy = backend.plain(&per_user("rate: 2r/s, burst: 50, delay: 0"));

@@ -44,7 +44,7 @@ pub(super) enum Verdict {
 pub(super) enum Pacing {
     /// It is kept apart from the request with this id.
     After(u64),
-    /// gabiond delays nothing.
+    /// The gabiond of the last release delays nothing.
     Ignored,
 }
 

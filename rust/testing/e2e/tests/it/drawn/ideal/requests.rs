@@ -351,7 +351,7 @@ impl Ideal {
     fn delay(&mut self, open: &mut Open, checks: &[Check]) -> Result<(), Skip> {
         let mut rules = checks.iter().map(|check| &check.rule);
         let is_staged = rules.any(|rule| rule.queue.is_some() || rule.concurrency.is_some());
-        if open.request.at.is_gabiond() || !is_staged {
+        if self.rolled_back.contains(&open.request.at) || !is_staged {
             return Ok(());
         }
         for check in checks.iter().filter(|own| own.rule.delay.is_some()) {
@@ -402,7 +402,7 @@ impl Ideal {
         if is_paced && verdict == Verdict::Admitted {
             match self.last_paced.replace((id, request.clone())) {
                 Some((earlier, own)) if own == *request => {
-                    outcome.pacing = Some(match request.at.is_gabiond() {
+                    outcome.pacing = Some(match self.rolled_back.contains(&request.at) {
                         true => Pacing::Ignored,
                         false => Pacing::After(earlier),
                     });

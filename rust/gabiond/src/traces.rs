@@ -24,7 +24,7 @@ const GRPC_NAME: &str = "envoy.service.ratelimit.v3.RateLimitService/ShouldRateL
 
 /// Sends spans to a collector.
 #[derive(Debug)]
-pub struct Traces {
+pub(crate) struct Traces {
     provider: SdkTracerProvider,
     tracer: SdkTracer,
     propagator: TraceContextPropagator,
@@ -32,18 +32,14 @@ pub struct Traces {
 
 /// The span of a call in progress; [`Call::end`] completes it.
 #[derive(Debug)]
-pub struct Call(Span);
+pub(crate) struct Call(Span);
 
 impl Traces {
-    /// Starts the exporter, which connects on first use. Must be called inside a tokio runtime.
+    /// Starts the exporter, if the settings or the environment enable tracing. The exporter
+    /// connects on first use. Must be called inside a tokio runtime.
     ///
     /// # Errors
     /// A message for the operator if the exporter cannot be built.
-    pub fn start(settings: &Settings) -> Result<Self, String> {
-        provider::build(Some(settings)).map(Self::new)
-    }
-
-    /// As [`Traces::start`], if the settings or the environment enable tracing.
     pub(crate) fn start_if_enabled(settings: Option<&Settings>) -> Result<Option<Self>, String> {
         if !provider::is_enabled(settings)? {
             return Ok(None);
@@ -60,7 +56,7 @@ impl Traces {
     }
 
     /// Starts a gRPC call's span, as a child of the trace in `metadata` if there is one.
-    pub fn begin(&self, metadata: &MetadataMap) -> Call {
+    pub(crate) fn begin(&self, metadata: &MetadataMap) -> Call {
         let mut call = self.begin_named(GRPC_NAME, metadata.as_ref());
         call.0.set_attribute(KeyValue::new("rpc.system", "grpc"));
         call
@@ -77,7 +73,7 @@ impl Traces {
     }
 
     /// Flushes queued spans and shuts down, waiting at most `patience`.
-    pub fn end(&self, patience: Duration) {
+    pub(crate) fn end(&self, patience: Duration) {
         if let Err(error) = self.provider.shutdown_with_timeout(patience) {
             tracing::info!(event = "trace_flush_failed", %error, "queued spans were not exported");
         }
@@ -86,7 +82,11 @@ impl Traces {
 
 impl Call {
     /// Records the request and its response or error message, and ends the span.
-    pub fn end(mut self, request: &RateLimitRequest, answer: Result<&RateLimitResponse, &str>) {
+    pub(crate) fn end(
+        mut self,
+        request: &RateLimitRequest,
+        answer: Result<&RateLimitResponse, &str>,
+    ) {
         let span = &mut self.0;
         if !span.is_recording() {
             return;

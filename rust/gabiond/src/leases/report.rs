@@ -30,7 +30,7 @@ use gabion_rule::in_flight::{Report, Transfer};
 use gabion_rule::price::{self, Amount, Kind};
 use gabion_rule::{RuleIdx, RuleTable};
 
-use super::returns::RELEASE_KEY;
+use super::RELEASE_KEY;
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest};
 use named::{Named, highest_hits};
 
@@ -79,7 +79,7 @@ fn are_mixed(descriptors: &[&RateLimitDescriptor]) -> bool {
 }
 
 /// The entries that describe the request, and not its release.
-pub(super) fn attributes_of(descriptor: &RateLimitDescriptor) -> Vec<Entry<'_>> {
+pub(crate) fn attributes_of(descriptor: &RateLimitDescriptor) -> Vec<Entry<'_>> {
     let entries = descriptor
         .entries
         .iter()
@@ -91,9 +91,7 @@ pub(super) fn attributes_of(descriptor: &RateLimitDescriptor) -> Vec<Entry<'_>> 
 
 /// The report of the `descriptors` of a call that name one slot.
 ///
-/// The engine calls this for each slot that a call releases. A *slot* stands for everything that
-/// one admitted request holds. The costs are listed under the numbers by which members name a
-/// rule's counters or one key.
+/// The costs are listed under the numbers by which members name a rule's counters or one key.
 pub(super) fn of(
     rules: &impl Rules,
     call: &RateLimitRequest,

@@ -6,21 +6,22 @@
 //! Envoy modules. `Preview` lets that code select rules, read counters and build a response as a
 //! real call to gabiond would.
 
+use gabion::remote::{Call, Caller, Policy};
+use gabion::runtime::Policy as _;
 use gabion_admin::preview as explain;
 use gabion_admin::preview::{Answer, Previewed, Skip};
 use gabion_pipeline::{Batch, Descriptor, Summary};
 use gabion_rule::{Rule, RuleIdx, RuleTable, Scan};
 use serde_json::Value;
 
-use super::Engine;
-use super::gather::{Call, keys_and_values};
-use super::report::attributes_of;
-use super::returns::released_by;
+use crate::leases::{attributes_of, released_by};
 use crate::protocol::{Entry, RateLimitDescriptor, RateLimitRequest};
+use crate::responder::{Limiter, Responder};
+use crate::translate::keys_and_values;
 
 /// Returns, for the rule at an index, how many hits the cluster may admit beyond its limit, or null
 /// if that is unknown.
-pub type BoundOf<'a> = dyn Fn(usize, &Rule) -> Value + 'a;
+pub(crate) type BoundOf<'a> = dyn Fn(usize, &Rule) -> Value + 'a;
 
 /// A request that costs `hits`. A `hits_addend` of 0 on the request means 1, so a cost of 0 is
 /// stated on each descriptor instead.
@@ -38,69 +39,78 @@ pub(crate) fn request_costing(
 }
 
 /// Explains one request as it would be answered now.
-pub fn explain(engine: &Engine, request: &RateLimitRequest, bound: &BoundOf<'_>) -> Value {
-    let policy = &*engine.policy();
-    let call = engine.call(policy, request);
+pub(crate) fn explain(limiter: &Limiter, request: &RateLimitRequest, bound: &BoundOf<'_>) -> Value {
+    let policy = &*limiter.policy();
     let descriptors = request.descriptors.iter().map(keys_and_values);
-    explain::explain(
-        &Preview { engine, call },
-        &request.domain,
-        descriptors,
-        bound,
+    // An explanation counts nothing, not even the descriptors that it ignores.
+    policy.responder().with_call(
+        request,
+        Caller::Envoy,
+        |_| {},
+        |call| {
+            let preview = Preview {
+                limiter,
+                policy,
+                request,
+                call,
+            };
+            explain::explain(&preview, &request.domain, descriptors, bound)
+        },
     )
 }
 
-impl Engine {
-    /// Whether a descriptor matches any rule, or has a *limit override*, a limit of its own. The
-    /// JSON port asks this before it leaves out an entry whose value is null.
-    pub(crate) fn fits_rule(&self, domain: &[u8], descriptor: &RateLimitDescriptor) -> bool {
-        let policy = self.policy();
-        if descriptor.limit.is_some() && policy.settings.overrides {
-            return true;
-        }
-        // A descriptor that releases a concurrency slot has extra entries, such as the slot's id.
-        // Without those, it must name the same keys as the call that took the slot.
-        let entries = match released_by(descriptor) {
-            Some(_) => attributes_of(descriptor),
-            None => keys_and_values(descriptor).into_vec(),
-        };
-        let matched = Batch::default().select(
-            &policy.ruleset,
-            |_, _, _| {},
-            |selector| {
-                selector.scan = Scan::All;
-                selector.descriptor(domain, Descriptor(&entries))
-            },
-        );
-        matched.any
+/// Whether a descriptor matches any rule, or has a limit override. The JSON port asks this before
+/// it leaves out an entry whose value is null.
+pub(crate) fn fits_rule(
+    limiter: &Limiter,
+    domain: &[u8],
+    descriptor: &RateLimitDescriptor,
+) -> bool {
+    let policy = limiter.policy();
+    if descriptor.limit.is_some() && policy.responder().has_overrides {
+        return true;
     }
+    // A descriptor that releases a concurrency slot has extra entries, such as the slot's id.
+    // Without those, it must name the same keys as the call that took the slot.
+    let entries = match released_by(descriptor) {
+        Some(_) => attributes_of(descriptor),
+        None => keys_and_values(descriptor),
+    };
+    let matched = Batch::default().select(
+        policy.ruleset(),
+        |_, _, _| {},
+        |selector| {
+            selector.scan = Scan::All;
+            selector.descriptor(domain, Descriptor(&entries))
+        },
+    );
+    matched.any
 }
 
 /// A call that is evaluated without being charged.
 struct Preview<'a> {
-    engine: &'a Engine,
-    call: Call<'a>,
+    limiter: &'a Limiter,
+    policy: &'a Policy<Responder>,
+    request: &'a RateLimitRequest,
+    call: &'a Call<'a>,
 }
 
 impl Previewed for Preview<'_> {
     fn rules(&self) -> &RuleTable {
-        self.call.policy.rules()
+        self.policy.rules()
     }
 
     fn select(&self, batch: &mut Batch, skip: Skip<'_>) {
-        // `silent` discards warnings, which an explanation must not count. `Scan::All` tries every
-        // rule, and not only those that the index finds.
-        let Engine { silent, core, .. } = self.engine;
-        self.call
-            .gather(silent, &core.clock, batch, Scan::All, skip);
+        self.limiter
+            .select(self.policy, self.call, batch, Scan::All, skip);
     }
 
     fn preview<'b>(&self, batch: &'b mut Batch) -> Summary<'b> {
-        batch.preview_in(self.call.mode(), &self.call, self.engine.now_ns())
+        self.limiter.preview(self.policy, self.call, batch)
     }
 
     fn answer(&self, summary: &Summary<'_>) -> Answer {
-        let answer = self.call.policy.respond(self.call.request, summary);
+        let answer = self.policy.responder().respond(self.request, summary);
         let headers = answer.response_headers_to_add.iter();
         Answer {
             is_denied: answer.overall_code() == crate::protocol::Code::OverLimit,
@@ -112,12 +122,12 @@ impl Previewed for Preview<'_> {
 
     /// The id of a rule's counters if the rule is exact, which means that it asks a key's owner.
     fn exact_name(&self, rule: RuleIdx) -> Option<u64> {
-        self.call.policy.exact_name(rule)
+        self.policy.exact_name(rule)
     }
 
     /// Why gabiond evaluated none of the rules of the descriptor at this position.
     fn why_unselected(&self, descriptor: usize) -> &'static str {
-        match self.call.request.descriptors[descriptor].limit {
+        match self.request.descriptors[descriptor].limit {
             Some(_) => "the descriptor has a limit override, which applies instead",
             None => "the request exceeds storage.max_key_bytes or max_descriptor_count",
         }
@@ -140,7 +150,7 @@ pub(crate) fn to_protocol(entries: gabion_admin::api::Descriptor) -> RateLimitDe
 ///
 /// # Errors
 /// A part is not `key=value`.
-pub fn parse_descriptor(text: &str) -> Result<RateLimitDescriptor, String> {
+pub(crate) fn parse_descriptor(text: &str) -> Result<RateLimitDescriptor, String> {
     gabion_admin::api::parse_descriptor(text.as_bytes()).map(to_protocol)
 }
 

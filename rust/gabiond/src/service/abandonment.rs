@@ -1,32 +1,28 @@
-//! Warns when an HTTP caller gives up while its call waits in a rule's queue.
+//! Warns when an HTTP caller gives up while its call waits in a queue or for a delay.
 //!
 //! Unlike a gRPC call, an HTTP call carries no deadline that gabiond could keep. Most callers admit
 //! their request after a timeout, so a timeout that is shorter than the queue's switches the limit
 //! off. The HTTP server drops the future of a call whose caller has left, and a guard in that
 //! future notices the drop.
-//!
-//! The service creates the guard, an `Abandonment`, when an HTTP call has to wait, and disarms the
-//! guard when the call has its answer.
 
 use std::time::{Duration, Instant};
 
 use gabion::runtime::Throttle;
 use gabion_driver::monotonic_ns;
-
-use crate::engine::Engine;
+use gabion_rule::RuleTable;
 
 /// Shorter waits are not reported. Such a call was more likely waiting for the member that owns an
 /// exact key than in a queue.
 const WAIT_MIN: Duration = Duration::from_millis(100);
 
 /// Logs a warning if it is dropped with its call. It holds the start of the wait, or `None` if no
-/// rule has a queue or the call was answered.
+/// rule has a queue or a delay, or the call was answered.
 pub(crate) struct Abandonment(Option<Instant>);
 
 impl Abandonment {
-    pub(crate) fn watch(engine: &Engine) -> Self {
-        let has_queues = engine.policy().rules().any_queues();
-        Abandonment(has_queues.then(Instant::now))
+    pub(crate) fn watch(rules: &RuleTable) -> Self {
+        let may_wait_long = rules.any_queues() || rules.any_delays();
+        Abandonment(may_wait_long.then(Instant::now))
     }
 
     /// The call has its answer.
@@ -45,8 +41,8 @@ impl Drop for Abandonment {
             tracing::warn!(
                 event = "queue_abandoned",
                 waited_ms = waited.as_millis(),
-                "a caller gave up while it waited in a queue; if it then admits its request, the \
-                 limit does not hold, so raise its timeout above the queue's"
+                "a caller gave up while it waited in a queue or for a delay; if it then admits its \
+                 request, the limit does not hold, so raise its timeout above that wait"
             );
         }
     }

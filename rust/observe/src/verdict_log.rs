@@ -1,25 +1,25 @@
 //! Writes the log lines for denials, and for all decisions at the level `debug`.
 //!
-//! A request builds a [`VerdictLine`] for one rule's verdict. That copies what the line needs into
-//! fixed buffers, without allocating, so that another thread can write it. A rule's `log` option
-//! can add its own message and fields, which are the `OwnWords`.
-//!
 //! Values that look like credentials are masked, in keys and in fields. Callers throttle the denial
 //! lines of each rule, and each line says how many were suppressed before it.
 
-use std::fmt::{self, Write as _};
+mod queue;
+
+use std::fmt::Write as _;
 
 use arrayvec::{ArrayString, ArrayVec};
 use gabion_admit::Reading;
-use gabion_observe::key_id::Id;
-use gabion_observe::masking::{logged_key, masked_value};
-use gabion_observe::sampling::text::{Formatter, TEXT_BYTES, Text, name};
+use gabion_pipeline::stats::Said;
+use gabion_pipeline::{Descriptor, Entry, Finding};
 use gabion_rule::limits::{MAX_LOG_FIELDS, MAX_LOG_MESSAGE_BYTES, MAX_LOG_NAME_BYTES};
-use gabion_rule::{Key, LogLine};
+use gabion_rule::{Mode, RuleTable};
 use gabion_support::throttle::DENIALS_TARGET;
 
-use gabion_pipeline::Entry;
-use gabion_pipeline::stats::Said;
+use crate::key_id::Id;
+use crate::masking::{logged_key, masked_value};
+use crate::overrides::override_unit_at;
+use crate::sampling::text::{Formatter, TEXT_BYTES, Text, name};
+pub use queue::DenialQueue;
 
 /// The `tracing` target of the log of all decisions, whose level is `debug`.
 pub const DECISIONS_TARGET: &str = "gabion::decisions";
@@ -30,51 +30,46 @@ pub const CUSTOM_FIELDS: &str = "shown";
 
 type Fields = ArrayVec<(ArrayString<MAX_LOG_NAME_BYTES>, Text), MAX_LOG_FIELDS>;
 
-/// Receives a field's name and value.
-pub type Take<'t> = dyn FnMut(&str, &[u8]) + 't;
-
-/// The custom message and fields of a rule's `log` option, for one request. The fields are derived
-/// only if a line is written. spec: pol-21
-#[derive(Clone, Copy)]
-pub struct OwnWords<'a> {
-    line: Option<&'a LogLine>,
-    values: &'a dyn Fn(&mut Take<'_>),
+/// Whether the log filter has `gabion::decisions=debug`.
+#[inline]
+pub fn logs_decisions() -> bool {
+    tracing::enabled!(target: DECISIONS_TARGET, tracing::Level::DEBUG)
 }
 
-impl<'a> OwnWords<'a> {
-    /// `values` derives the fields of `line`, and passes each to its argument.
-    pub fn new(line: Option<&'a LogLine>, values: &'a dyn Fn(&mut Take<'_>)) -> Self {
-        OwnWords { line, values }
-    }
-
-    fn message(&self) -> &'a str {
-        let message = self.line.and_then(|line| line.message.as_deref());
-        message.unwrap_or("")
-    }
-
-    fn fields(&self, formatter: &Formatter) -> Fields {
-        let mut fields = Fields::new();
-        if self.line.is_some_and(|line| !line.fields.is_empty()) {
-            (self.values)(&mut |field, value| {
-                let masked = masked_value(formatter, (field.as_bytes(), value));
-                // If the formatter hashes all values, that comes first, since a mask leaves the
-                // start of a value readable.
-                let text = match masked {
-                    Some(masked) if formatter.shows_values() => masked,
-                    _ => formatter.value(value),
-                };
-                // A rule has at most `MAX_LOG_FIELDS`.
-                let _ = fields.try_push((name(field), text));
-            });
-        }
-        fields
-    }
+/// What a [`VerdictLine`] is about.
+pub struct Subject<'s> {
+    /// The active rules.
+    pub table: &'s RuleTable,
+    /// The verdict of a rule or a limit override.
+    pub finding: Finding<'s>,
+    /// The names and values that make up the key.
+    pub key: &'s [Entry<'s>],
+    /// The request's domain, which is all that a limit override has for a domain.
+    pub domain: &'s [u8],
 }
 
-impl fmt::Debug for OwnWords<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "OwnWords({:?})", self.line)
-    }
+/// The fields that a rule's `log` option derives from a descriptor. spec: pol-21
+fn custom_fields(
+    subject: &Subject<'_>,
+    descriptor: Descriptor<'_>,
+    formatter: &Formatter,
+) -> Fields {
+    let mut fields = Fields::new();
+    descriptor.log_values(
+        subject.table,
+        subject.finding.check.rule,
+        &mut |field, value| {
+            // If the formatter hashes all values, that comes first, since a mask leaves the
+            // start of a value readable.
+            let text = match masked_value(formatter, (field.as_bytes(), value)) {
+                Some(masked) if formatter.shows_values() => masked,
+                _ => formatter.value(value),
+            };
+            // A rule has at most `MAX_LOG_FIELDS`.
+            let _ = fields.try_push((name(field), text));
+        },
+    );
+    fields
 }
 
 fn json(fields: &Fields) -> Option<String> {
@@ -82,15 +77,14 @@ fn json(fields: &Fields) -> Option<String> {
     (!pairs.is_empty()).then(|| serde_json::to_string(&pairs).unwrap_or_default())
 }
 
-/// One rule's verdict on a request, as a log line shows it.
+/// One rule's verdict on a request, as a log line shows it. It is a copy in fixed buffers, so that
+/// making it allocates nothing, and another thread can write it.
 #[derive(Debug)]
 pub struct VerdictLine {
     rule: ArrayString<64>,
     domain: ArrayString<64>,
     /// With space for `#` and the 24 digits of an id.
     key: ArrayString<{ TEXT_BYTES + 25 }>,
-    /// Whether a credential in `key` is masked, so that the text no longer identifies the counter.
-    is_masked: bool,
     message: ArrayString<MAX_LOG_MESSAGE_BYTES>,
     fields: Fields,
     /// The verdict: allowed, denied, or denied only by a dry run.
@@ -103,44 +97,58 @@ pub struct VerdictLine {
 }
 
 impl VerdictLine {
-    /// Copies what the line needs, so that another thread can write it.
-    pub fn new(
-        (rule, domain, key): (&str, &str, &[Entry<'_>]),
-        (said, hits, reading, wait_ns): (Said, u64, Reading, u64),
-        log: OwnWords<'_>,
+    /// `descriptor` gives the attributes that the rule was matched against. It is called only if
+    /// the rule's `log` option has fields.
+    pub fn new<'d>(
+        subject: &Subject<'_>,
+        descriptor: impl FnOnce() -> Option<Descriptor<'d>>,
         formatter: &Formatter,
     ) -> Self {
-        let (key, is_masked) = logged_key(formatter, key);
+        let finding = subject.finding;
+        let check = finding.check;
+        let rule = subject.table.rule(check.rule);
+        let mut rule_name = rule.map_or_else(ArrayString::new, |rule| name(&rule.name));
+        if let Some(unit) = override_unit_at(subject.table, check.rule) {
+            let _ = write!(rule_name, "override:{}", unit.word()); // the longest word fits
+        }
+        let domain = rule.map_or(subject.domain, |rule| rule.domain.as_bytes());
+        let (text, is_masked) = logged_key(formatter, subject.key);
+        let mut key = name(&text);
+        if is_masked {
+            // A masked text no longer identifies the counter. With the id, for which the buffer has
+            // space, an operator can still pass the text to commands such as a reset.
+            let _ = write!(key, "#{}", Id(check.key));
+        }
+        let log = rule.and_then(|rule| rule.log.as_ref());
+        let mut fields = Fields::new();
+        if log.is_some_and(|log| !log.fields.is_empty())
+            && let Some(descriptor) = descriptor()
+        {
+            fields = custom_fields(subject, descriptor, formatter);
+        }
+        let verdict = &finding.charge.verdict;
+        let mut reading = verdict.reading;
+        // A rule that denies everything is reported with a limit of 0, as in responses.
+        if check.mode == Mode::DenyAll {
+            reading.limit = 0;
+        }
         Self {
-            rule: name(rule),
-            // A request that brings its own limit (an *override*) also chooses its domain, so the
-            // domain can be a client's text. It is therefore escaped like a value, by a formatter
-            // that never hashes. `name` cuts a text to the size of its buffer.
-            domain: name(&Formatter::new(true).value(domain.as_bytes())),
-            key: name(&key),
-            is_masked,
-            message: name(log.message()),
-            fields: log.fields(formatter),
-            said,
-            hits,
+            rule: rule_name,
+            // The domain of a limit override can be a client's text. It is therefore escaped like a
+            // value, by a formatter that never hashes. `name` cuts a text to its buffer.
+            domain: name(&Formatter::new(true).value(domain)),
+            key,
+            message: name(log.and_then(|log| log.message.as_deref()).unwrap_or("")),
+            fields,
+            said: finding.said(),
+            hits: check.hits,
             reading,
-            wait_ns,
+            wait_ns: verdict.retry_after_ns,
         }
-    }
-
-    /// Appends the counter's id to a masked key, so that an operator can still pass the logged text
-    /// to commands such as a reset.
-    #[must_use]
-    pub fn with_id(mut self, key: Key) -> Self {
-        if self.is_masked {
-            // The text has space for it.
-            let _ = write!(self.key, "#{}", Id(key));
-        }
-        self
     }
 
     /// Writes the line to the denial log. `suppressed` is the number of lines that the throttle has
-    /// dropped, as [`super::Gate::pass`] returns it.
+    /// dropped, as `Gate::pass` returns it.
     pub fn log_denial(&self, suppressed: u64) {
         let (event, message) = match (self.said, self.message.as_str()) {
             (Said::Denied, "") => ("denied", "denied".to_owned()),

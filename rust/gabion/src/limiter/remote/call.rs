@@ -1,0 +1,121 @@
+//! A remote caller's request, as an adapter has translated it from its protocol.
+
+use std::time::Instant;
+
+use gabion_observe::unmatched::Sender;
+use gabion_pipeline::{Entry, ReferenceMode};
+use gabion_rule::OverrideUnit;
+use smallvec::SmallVec;
+
+use crate::limiter::attributes::{All, Attributes};
+use crate::limiter::policy::Policy;
+use crate::limiter::request::Request;
+
+/// Who has made a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Caller {
+    /// Envoy, whose configuration chooses the descriptors.
+    Envoy,
+    /// A program, which chooses the descriptors itself.
+    Program,
+    /// A proxy that asks before it forwards a request, and never reports that request's end.
+    ///
+    /// The first descriptor has all attributes, and is for the rules with `match: request`. The
+    /// other descriptors repeat some attributes, for the rules that match a descriptor as a whole.
+    ForwardAuth,
+}
+
+impl Caller {
+    /// Who chooses the names in a call, for the warning about a call that matches no rule.
+    pub(super) fn sender(self) -> Sender {
+        match self {
+            Caller::Envoy => Sender::Descriptors,
+            Caller::Program => Sender::Program,
+            Caller::ForwardAuth => Sender::Attributes,
+        }
+    }
+}
+
+/// A limit that a descriptor states for itself, in place of the configured rules.
+#[derive(Clone, Copy, Debug)]
+pub struct LimitOverride {
+    /// The hits in each fixed window.
+    pub hits: u32,
+    /// The length of a window.
+    pub unit: OverrideUnit,
+}
+
+/// What limits a descriptor.
+#[derive(Clone, Copy, Debug)]
+pub enum Selection {
+    /// The rules that match it.
+    Rules,
+    /// Its own limit. The configuration must have counters for limit overrides.
+    Override(LimitOverride),
+    /// Nothing does. The descriptor can still name the client.
+    Nothing,
+}
+
+/// One list of names and values in a call, with its cost.
+#[derive(Clone, Copy, Debug)]
+pub struct Descriptor<'d> {
+    /// The names and values.
+    pub entries: &'d [Entry<'d>],
+    /// The cost. A cost of 0 only reads the counters.
+    pub hits: u64,
+    /// Whether the hits are given back.
+    pub is_refund: bool,
+    /// What limits it.
+    pub selection: Selection,
+}
+
+/// A request for one verdict. All of its descriptors are charged, or none.
+#[derive(Clone, Copy, Debug)]
+pub struct Call<'c> {
+    /// Who has made it.
+    pub caller: Caller,
+    /// The domain whose rules apply.
+    pub domain: &'c [u8],
+    /// A finding refers to its descriptor by the position in this list.
+    pub descriptors: &'c [Descriptor<'c>],
+    /// Whether the caller has stated a cost, and not left the default of one hit.
+    pub states_cost: bool,
+    /// Set if the call must be decided as envoyproxy/ratelimit would.
+    pub reference: Option<&'c ReferenceMode>,
+}
+
+impl Call<'_> {
+    /// The most descriptors that a call can have without an allocation.
+    pub const INLINE_DESCRIPTORS: usize = 16;
+
+    /// Calls `decide` with the call as the request path sees it.
+    #[inline(always)]
+    pub(super) fn as_request<T>(
+        &self,
+        policy: &Policy,
+        sampled_at: Option<Instant>,
+        decide: impl FnOnce(&Request<'_>) -> T,
+    ) -> T {
+        let mut descriptors = SmallVec::<[Attributes<'_>; Call::INLINE_DESCRIPTORS]>::new();
+        for (position, descriptor) in self.descriptors.iter().enumerate() {
+            let all = if self.caller == Caller::ForwardAuth && position > 0 {
+                All::InFirst
+            } else {
+                All::Listed(descriptor.entries)
+            };
+            descriptors.push(Attributes {
+                domain: Some(self.domain),
+                all,
+                pairs: Some(descriptor.entries),
+            });
+        }
+        decide(&Request {
+            policy,
+            descriptors: &descriptors,
+            // Selection takes the hits from each descriptor.
+            hits: 1,
+            sampled_at,
+            frame: None,
+        })
+    }
+}
