@@ -158,7 +158,8 @@ impl<'s> Settings<'s> {
         let request = &request;
         member.attempt_in(
             attempt,
-            (request, costs.and(Some(&prices))),
+            request,
+            costs.and(Some(&prices)),
             #[inline(always)]
             move |name: &str, field| match (self.get(|route| route.bind.get(name)), field) {
                 (Some(source), _) => source.read(host),

@@ -1,9 +1,7 @@
 //! Chooses the rules whose count updates gossip may postpone under heavy load.
 //!
-//! A member normally sends each changed count to its peers within one *heartbeat*, the regular
-//! interval of gossip. If it holds an update back, more hits share that update, and it sends fewer
-//! packets. That is safe only for a rule that does nothing but count. The runtime gives the gossip
-//! thread this set after each start and reload. spec: rep-27
+//! If a member holds an update back, more hits share that update, and the member sends fewer
+//! packets. That is safe only for a rule that does nothing but count. spec: rep-27
 
 use std::collections::BTreeSet;
 

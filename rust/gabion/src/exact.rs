@@ -1,23 +1,15 @@
-//! Lets an adapter (the library, gabiond or a proxy's module) enforce exact limits, by asking the
-//! member that owns each key.
+//! Lets an adapter enforce exact limits, by asking the member that owns each key.
 //!
-//! Under the default `pace: fast`, each member of a cluster decides from counts that gossip brings
-//! with a delay, so together they can exceed a limit. Under `pace: exact`, one member, the key's
-//! *owner*, grants that key's quota to all the others.
+//! A request makes a [`Claim`] for each such key, and is parked until the gossip thread returns a
+//! [`Ruling`] on each claim. The request later ends each claim, by saying whether it charged the
+//! granted hits, so that the owner can give unused quota to others. [`Owners`] is the member's
+//! connection to the gossip thread, and a [`Permit`] holds one request's rulings.
 //!
-//! A request makes a *claim* for each such key, and is *parked* (suspended) until the gossip
-//! thread, called the *driver*, returns a *ruling* on each claim. A ruling is a grant, a denial, or
-//! a *lapse*, which means that no owner answered and the local counts decide. The request later
-//! *ends* each claim, by saying whether it charged the granted hits, so that the owner can give
-//! unused quota to others. [`Owners`] is the member's connection to the driver, and a [`Permit`]
-//! holds one request's rulings until its claims have ended. The life cycle in [`gabion_pipeline`]
-//! has the steps of such a decision.
+//! An enforced rule asks owners if it has `pace: exact`, or is a rate with a queue. Its counters,
+//! its digest and its replication remain those of `fast`, so members that do not ask still share
+//! the counts. These do not ask:
 //!
-//! An enforced rule asks owners if it has `pace: exact` or is a rate with a queue, wherever the
-//! adapter can wait. Its counters, its digest and its replication remain those of `fast`, so
-//! members that do not ask still share the counts. These do not ask:
-//!
-//! - The library's synchronous check, which cannot wait. It decides `exact` as `fast`, and logs a
+//! - The library's synchronous check, which cannot wait. It decides `exact` as `fast`, with a
 //!   warning.
 //! - A dry run.
 //! - A member without a cluster, whose own table is exact already, unless a rule has a queue or is
@@ -43,7 +35,7 @@ use gabion_support::throttle::Throttle;
 use gabion_table::in_flight::Slot;
 use serde_json::Value;
 
-use gabion_pipeline::{Batch, Store, Summary};
+use gabion_pipeline::Summary;
 #[cfg(feature = "exact")]
 pub use parked::{acquire, with_margin};
 
@@ -121,7 +113,8 @@ impl Owners {
     pub fn configure(
         &self,
         link: ExactLink,
-        (names, slots): (BTreeSet<u64>, Option<InFlight>),
+        names: BTreeSet<u64>,
+        slots: Option<InFlight>,
         timeout: Timeout,
     ) {
         #[cfg(feature = "exact")]
@@ -137,24 +130,6 @@ impl Owners {
     /// Whether requests must wait for owners. If not, the local table is the only one.
     pub fn is_asking(&self) -> bool {
         self.is_asking.load(Ordering::Acquire)
-    }
-
-    /// [`Batch::claims`], or none while this member is not asking. The batch has one check for each
-    /// rule that applies to the request. `names` gives the id of each exact check's counter, and
-    /// `until` says how long the grants of rules that are charged after the response are held.
-    pub fn claims(
-        &self,
-        batch: &mut Batch,
-        (names, until): (Names<'_>, Hold),
-        store: &impl Store,
-        now_ns: u64,
-    ) -> Vec<Claim> {
-        if self.is_asking() {
-            return batch.claims(names, until, store, now_ns);
-        }
-        // Without rulings, this only marks the exact checks, which the local table then decides.
-        batch.apply(names, &[]);
-        Vec::new()
     }
 
     /// Reports the response to a request whose grant is held under [`Hold::Report`], which means
@@ -219,7 +194,7 @@ pub struct Permit {
 }
 
 impl Permit {
-    /// For [`Batch::apply`].
+    /// For `Batch::apply`.
     pub fn rulings(&self) -> &[(Claim, Ruling)] {
         &self.rulings
     }

@@ -1,12 +1,8 @@
 //! Describes an HTTP request and its outcome to the rules, for the tower layer, the Envoy module
-//! and gabiond. nginx does not need this, because its rules read nginx's variables.
+//! and gabiond. nginx's rules read nginx's variables instead.
 //!
-//! Rules see a request as named values, called *attributes*. [`Field`] lists the standard
-//! attributes, such as `host` and `path`. Counter keys are hashed from their values, so the
-//! normalization of each value is defined here, in one place.
-//!
-//! Some rules charge a request only if its response has a certain status, as for failed logins.
-//! `outcome` gives that status, and maps the result of a gRPC call to an HTTP status.
+//! Counter keys are hashed from the values of the standard attributes, so the normalization of each
+//! [`Field`] is defined here, in one place.
 
 mod needs;
 mod path;

@@ -1,16 +1,7 @@
 //! Keeps what the running requests of one process hold, until the runtime charges and frees it.
 //!
-//! A plain rate limit is finished with a request once it has admitted it. Other limits must
-//! remember the request until it ends:
-//!
-//! - A *slot* is one unit of a `concurrency` limit, in the table of [`SlotMemory`].
-//! - A *reservation* holds an estimate against a rate until the real cost is known.
-//! - A *grant* is quota from the member that owns the key of an exact limit. It may last until the
-//!   response.
-//! - A *lease* keeps all of those under an id, for a caller in another process.
-//!
-//! `Flight` tracks these for one request. `Held` wraps a `Flight` for adapters, which pass it back
-//! to the engine when the request ends.
+//! A plain rate limit is finished with a request once it has admitted it. Under other limits, the
+//! request keeps a [`Flight`] until it ends.
 
 pub(crate) mod flight;
 #[cfg(feature = "exact")]

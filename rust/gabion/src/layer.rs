@@ -1,13 +1,9 @@
 //! A `tower` middleware that rate-limits HTTP requests with a `Limiter`.
 //!
-//! The layer decides a request in `call`. It answers a denial itself. Otherwise it calls the inner
+//! The layer decides a request in `call`, and answers a denial itself. Otherwise it calls the inner
 //! service, and returns a future that waits before it polls the service's future, if a rule
-//! requires that. A request can wait in a rule's queue, for a rule's `delay`, or for the cluster
-//! member that grants the quota of an exact limit. After a queue or a grant, the request is decided
-//! again and may still be denied.
-//!
-//! The module `request` has those steps, and `body` keeps the request's concurrency slots taken
-//! until the response body is dropped.
+//! requires that. After a queue or an owner's answer, the request is decided again and may still be
+//! denied.
 
 mod admin;
 mod attributes;

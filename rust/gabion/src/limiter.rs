@@ -1,15 +1,9 @@
-//! `Limiter`, the rate limiter that a Rust program embeds. It is a handle to a
-//! [`crate::runtime::Runtime`], which owns the counters and the gossip thread.
-//!
-//! A caller describes a request by *attributes*, which are names with values, such as
-//! `("user", "ann")`. One list of them is a *descriptor*, as in Envoy's rate-limit API. The
-//! policy's rules choose the attributes to count by, and a *hit* is one unit of cost.
+//! [`Limiter`], the rate limiter that a Rust program embeds.
 //!
 //! This file has the synchronous checks, and `admission` has the checks that can wait. Every check
-//! borrows its thread's buffers (`workers`), describes the request to the rule-matching pipeline
-//! (`request`), runs it (`run`, or `sole` for a single rule) and returns a `decision`. `builder`,
-//! `settings` and `policy` load a configuration, `inner` holds the shared state, and `proxy` adapts
-//! all this for Envoy.
+//! borrows its thread's buffers (`workers`), describes the request to the pipeline (`request`),
+//! runs it (`run`, or `sole` for a single rule) and returns a `decision`. `builder`, `settings` and
+//! `policy` load a configuration. `proxy` adapts this path for Envoy, and `remote` for gabiond.
 
 use std::fmt;
 use std::net::SocketAddr;

@@ -1,14 +1,5 @@
-//! Translates rules into the specifications of the counter table and of replication.
-//!
-//! The lower crates know nothing of policies, so a start or a reload describes each rule to them
-//! three times:
-//!
-//! - To the table, which counts. A `SubSpec` describes the rule's part of the table, and its `plan`
-//!   has the rule's arithmetic.
-//! - To the *pump*, which moves counts between the table and gossip.
-//! - To the gossip protocol, which calls a rule's counters a *limiter*.
-//!
-//! An *epoch* is one time bucket of a rule's counts, and a *row* is one key's entry in the table.
+//! Translates rules into the specifications of the counter table, the pump and gossip, whose crates
+//! know nothing of policies.
 
 mod retained;
 

@@ -1,11 +1,8 @@
 //! The admin port, on which operators read status and metrics and send commands, such as a reset.
 //!
-//! The pages and commands are in `gabion_admin::api`, which gabiond shares with the nginx and Envoy
-//! modules. This module routes every request there, with the caller's address and the conditions of
-//! access. The shared code calls back through the `Adapter` trait for what only gabiond has: its
-//! metrics, its fields of `/snapshot`, the explanation of a protobuf request, and reloads. A
-//! `Member` is this process's running rate limiter, and a `Gate` is a listener with a connection
-//! limit and timeouts.
+//! The pages and commands are in `gabion_admin::api`. That code calls back through [`Adapter`] for
+//! what only gabiond has: its metrics, its fields of `/snapshot`, the explanation of a protobuf
+//! request, and reloads.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

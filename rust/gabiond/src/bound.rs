@@ -1,9 +1,5 @@
 //! Estimates from a configuration alone how many hits a cluster may admit beyond a rule's limit.
 //!
-//! Each member decides locally, and learns of the other members' hits later, by gossip. Hits that
-//! are still unknown can therefore let the cluster exceed a limit, and the *bound* is the most that
-//! it can exceed it by.
-//!
 //! `gabiond explain` prints this estimate when it reads a file, since no running member can report
 //! the live bound.
 

@@ -1,10 +1,5 @@
-//! Explains how a protobuf request would be decided now: which rules apply, and what their counters
-//! say. Nothing is charged or counted.
-//!
-//! The admin API and `gabiond explain` use this, so that an operator can test rules without
-//! spending quota. The explanation itself is built by code that gabiond shares with the nginx and
-//! Envoy modules. `Preview` lets that code select rules, read counters and build a response as a
-//! real call to gabiond would.
+//! Explains how a protobuf request would be decided now, for the admin API and `gabiond explain`.
+//! Nothing is charged or counted, so an operator can test rules without spending quota.
 
 use gabion::remote::{Call, Caller, Policy};
 use gabion::runtime::Policy as _;

@@ -1,8 +1,4 @@
 //! What the JSON and forward-auth ports share: accepting connections, and reporting refused calls.
-//!
-//! Both ports take HTTP calls that ask for a rate-limit verdict. Each runs `accept` on its `Gate`,
-//! a listener with a connection limit and timeouts, and gets a `Visitor` for each connection. Each
-//! also keeps a `Refusals`, which makes the calls that it cannot decide visible to the operator.
 
 use std::future::Future;
 use std::net::SocketAddr;

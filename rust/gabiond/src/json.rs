@@ -1,14 +1,8 @@
-//! The HTTP interface: `POST /json` and `GET /healthcheck`.
+//! The HTTP interface for programs without gRPC: `POST /json` and `GET /healthcheck`.
 //!
-//! Messages use protobuf's JSON mapping. The status codes are those of envoyproxy/ratelimit: 200,
-//! 429 when over a limit, and 400 for an invalid request.
-//!
-//! A call is converted to the protobuf request and decided by the same service as a gRPC call.
-//! `request` reads the body, and `delivery` takes back a slot whose answer does not arrive.
-//!
-//! The port is for programs that call the rate limiter without gRPC. A *slot* is what an admitted
-//! request holds while it runs, as under a concurrency limit. The answer carries the slot's id, its
-//! *lease*, with which the caller releases the slot later.
+//! Messages use protobuf's JSON mapping, and the same service decides them as gRPC calls. The
+//! status codes are those of envoyproxy/ratelimit: 200, 429 when over a limit, and 400 for an
+//! invalid request.
 
 mod connection;
 mod delivery;

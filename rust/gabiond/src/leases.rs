@@ -1,12 +1,8 @@
-//! Gives callers the ids of their slots, and takes back slots and refunded hits.
+//! Keeps what admitted requests hold under leases, and takes back slots and refunded hits.
 //!
-//! gabiond does not see a request end. So whatever an admitted request holds, a concurrency slot or
-//! a reserved estimate, is kept under a *lease* whose id goes into the response's metadata. The
-//! caller *releases* it with a later call that has the id in the entry `gabion_slot`. A lease that
-//! is never released expires.
-//!
-//! A release can state the request's real cost, which then replaces the estimate. The module
-//! `report` reads that cost from the release's descriptors.
+//! gabiond does not see a request end. So the [`LeaseId`] goes into the response's metadata, and
+//! the caller releases the lease with a later call that has the id in the entry `gabion_slot`. That
+//! call can state the request's real cost, which the module `report` reads.
 // spec: slt-9, bud-5
 
 mod report;

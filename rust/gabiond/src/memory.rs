@@ -1,8 +1,7 @@
 //! The estimate of peak memory use that `check` and `/snapshot` report.
 //!
 //! An operator can size a container's memory limit from it. It is computed from the configuration
-//! alone, as a sum of upper bounds and allowances, so it does not change with the traffic. The
-//! *table* is the fixed block of memory that holds all counters.
+//! alone, as a sum of upper bounds and allowances, so it does not change with the traffic.
 
 use std::fmt;
 

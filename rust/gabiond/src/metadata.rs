@@ -1,14 +1,7 @@
 //! Builds a response's dynamic metadata, for Envoy's access log and later filters.
 //!
-//! Dynamic metadata is a JSON-like protobuf `Struct` in the response. The module `answer` chooses
-//! what to report, such as the deciding rule and its remaining quota, and adds it with the
-//! `Metadata` builder. `docs/reference/responses.md` lists the fields.
-//!
-//! gabiond can also replace envoyproxy/ratelimit, the *reference service*. The fields in camel case
-//! are that service's. Its rules can have `metadata` of their own, which `from_json`, `merge` and
-//! `finish_reference` bring into the response.
-//!
-//! A *limit override* is a limit that a request states for itself, and so has no rule.
+//! `docs/reference/responses.md` lists the fields. The fields in camel case are those of
+//! envoyproxy/ratelimit, whose rules can also have `metadata` of their own.
 
 use gabion_admit::headers::Shown;
 use gabion_admit::retry_after_seconds;

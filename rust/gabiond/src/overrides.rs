@@ -1,13 +1,7 @@
-//! The counters of limit overrides: limits that a request specifies in its descriptors.
+//! Lays out the counters of [limit overrides](gabion::remote::LimitOverride), which have no rule.
 //!
-//! Envoy can send a limit such as 100 per minute with a descriptor, in place of the configured
-//! rules. Such a limit has no rule, so its counters are laid out here, at the start and at each
-//! reload. The counter table has a *sub-table* for each rule. After those comes one for each unit
-//! of time, in the same order on every member, which holds fixed windows for all overrides of that
-//! unit.
-//!
-//! Three layers each need a description of these counters: the table that decisions charge, the
-//! *pump* that moves counts between the table and gossip, and gossip itself.
+//! After the sub-tables of the rules comes one for each unit of time, in the same order on every
+//! member. It holds fixed windows for all overrides of that unit.
 
 use gabion::specs::TableSpecs;
 use gabion_admit::Plan;

@@ -6,12 +6,6 @@
 //! A stop has three phases. The member first reports that it is draining but keeps answering, so
 //! that callers move away (`lame_duck`). It then closes its ports and lets open calls finish.
 //! Finally it leaves the cluster. The admin port stays open until the end.
-//!
-//! The *member* is this process's rate limiter, which shares counts with the other members of its
-//! cluster by *gossip*. A *gate* is a listener that bounds its connections and may use TLS.
-//! `origin` says where the configuration comes from, for reloads. `process` has the settings from
-//! the environment variables of envoyproxy/ratelimit, and is set only if gabiond runs as its
-//! replacement.
 
 pub(crate) mod embedded;
 mod lame_duck;

@@ -1,8 +1,5 @@
-//! The `/snapshot` page, and gabiond's own fields in it.
-//!
-//! The page is the admin port's JSON status of this process. The shared `gabion_admin::status`
-//! builds most of it, from a `View` of the running member. gabiond adds its bound addresses, the
-//! statistics of each listening port, and its memory estimate.
+//! gabiond's own fields in the `/snapshot` page: its bound addresses, the statistics of each
+//! listening port, and its memory estimate.
 
 use gabion::runtime::View;
 use serde_json::{Value, json};

@@ -1,9 +1,5 @@
-//! Checks that a configuration fits its table, and lays out its counters.
-//!
-//! All counters live in one *table* of a fixed size, `storage.table_bytes`. A *spec* describes one
-//! set of counters in it, and `TableSpecs` has those descriptions for the table, for gossip, and
-//! for the *pump* that moves counts between the two. There is a set for each rule. There is also a
-//! set for each time unit of *limit overrides*, the limits that requests state for themselves.
+//! Checks that a configuration fits its table, and lays out the counters of its rules and of limit
+//! overrides.
 
 use gabion::cluster::STANDALONE;
 use gabion::specs::TableSpecs;

@@ -1,4 +1,4 @@
-//! gabiond's own keys of the section `storage`, which bound a call.
+//! The settings of the `storage` section.
 
 use gabion::config::values::{number, size};
 use serde::Deserialize;

@@ -1,13 +1,8 @@
-//! Suspends (*parks*) a request until other members have answered it.
+//! Turns a request's exchange with the owners of its keys into a future, which `acquire` returns.
 //!
-//! Under an exact limit, a request makes a *claim* for quota to the member that owns its key, and
-//! the answer is a *ruling*. The gossip thread (the *driver*) talks to the owners. This file turns
-//! that exchange into a future, for which `acquire` is the entry point.
-//!
-//! The request registers under a *ticket*, a number that is unique in this process, and sends the
-//! driver a command with that ticket. The driver's thread stores the rulings under the ticket
-//! and wakes the task. If no answer comes, the claims *lapse*, which means that the request is
-//! decided from local counts.
+//! The request sends its [`Claim`]s to the gossip thread under a ticket that is unique in this
+//! process. That thread stores the rulings under the ticket, and wakes the task. If no answer
+//! comes, the request is decided from local counts.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -1,10 +1,9 @@
-//! Works out which attributes (named values, such as `path`) a proxy must read from a request for a
-//! set of rules. It runs when a policy loads, so that a request reads nothing else.
+//! Works out which attributes a proxy must read from a request for a set of rules. It runs when a
+//! policy loads, so that a request reads nothing else.
 //!
-//! A rule with `match: request` picks single attributes. Any other rule matches a whole
-//! *descriptor*, which is a list of `key=value` pairs as in Envoy's rate-limit API. The proxy must
-//! assemble that list from the attributes that have the names of the rule's keys. `status` is left
-//! out, because only the response has it.
+//! For a rule that matches a whole descriptor, the proxy assembles that descriptor from the
+//! attributes that have the names of the rule's keys. `status` is left out, because only the
+//! response has it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,13 +1,8 @@
-//! Connects one request's life cycle to the gossip thread (the *driver*) of its process.
+//! Connects one request's [`Lifecycle`], which does no I/O, to the gossip thread of its process.
 //!
-//! A request has a life cycle if it must wait before its decision, or holds something afterwards,
-//! such as a concurrency slot. The pipeline's [`Lifecycle`] is that state machine, and does no I/O.
-//! It returns *claims*, which ask the member that owns an exact key for quota, and later *endings*,
-//! which say how each granted claim was used. A [`Flight`] sends both to the driver.
-//!
-//! The caller selects the request's rules into a `Batch` and runs `begin`. While the request is
-//! *parked*, which means that it must wait, the caller awaits `wait`, selects again and repeats
-//! `begin`. It then decides the batch and calls `conclude`.
+//! The caller selects the request's rules into a `Batch` and runs `begin`. While the request [is
+//! parked](Flight::is_parked), the caller awaits `wait`, selects again and repeats `begin`. It then
+//! decides the batch and calls `conclude`.
 
 use std::time::Duration;
 
@@ -57,7 +52,8 @@ impl Flight {
         owners: &Owners,
         batch: &mut Batch,
         host: &impl Host,
-        (end, estimate): (End, Estimate),
+        end: End,
+        estimate: Estimate,
         now_ns: u64,
     ) {
         let terms = Terms {

@@ -1,11 +1,6 @@
-//! Stores leases, which give an id and an expiry to the concurrency slots and reserved quota that a
-//! running request holds.
+//! Stores leases and their statistics. `runtime::leases` issues and ends them.
 //!
-//! gabiond's caller is another process, so it cannot keep a guard. It gets a lease id instead, and
-//! passes that back in a *release*, which frees the request's slots and reports its cost. The
-//! expiry ends the lease if the caller never does. This file has only the storage and the
-//! statistics, and `runtime::leases` issues and ends leases. The store is sharded by lease number,
-//! so that requests seldom share a lock. spec: slt-9
+//! The store is sharded by lease number, so that requests seldom share a lock. spec: slt-9
 
 use std::fmt;
 use std::hash::{BuildHasher as _, RandomState};
@@ -29,6 +24,10 @@ const RECORDS_MAX: usize = 1 << 17;
 const SHARDS: usize = 16;
 
 /// Names a lease in the whole cluster. It is written as 32 hexadecimal digits.
+///
+/// A lease keeps what a running request holds, for a caller in another process, which cannot keep
+/// a guard. The caller passes the id back in a release, which frees the request's slots and reports
+/// its cost. An expiry ends the lease if the caller never does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LeaseId {
     /// The member that issued it.

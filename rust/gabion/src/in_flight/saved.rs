@@ -1,14 +1,10 @@
 //! Saves the leases and releases that no peer takes when gabiond stops, so that the next process
 //! can still free their slots and charge their costs.
 //!
-//! A *lease* stands for the concurrency slots and reserved quota of a running request, and a
-//! *release* is the caller's message that ends a lease. Members pass both to each other in gossip
-//! messages called *parcels*, and this file stores the same parcels on disk.
-//!
 //! A file is named after the state file, with `.leases-` and 16 random hexadecimal digits appended.
-//! It holds the line `gabion leases 1`, and then parcels in their wire encoding. The process that
-//! removes the file owns its leases, so they are taken once even while two processes overlap.
-//! spec: state-11
+//! It holds the line `gabion leases 1`, and then the parcels that gossip would have sent, in their
+//! wire encoding. The process that removes the file owns its leases, so they are taken once even
+//! while two processes overlap. spec: state-11
 //!
 //! gabiond looks for such files at its start, at a reload and after an unknown release. It gives a
 //! damaged file the suffix `.rejected`.

@@ -1,8 +1,4 @@
-//! A limiter's admin API as a `tower` service.
-//!
-//! A program that embeds a `Limiter` mounts this service in its own HTTP server, to give operators
-//! the same pages and commands as gabiond. This file only holds the admin token.
-//! `serve_checked` checks each request against it and routes it.
+//! A limiter's admin API as a `tower` service, which a program mounts in its own HTTP server.
 
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};

@@ -1,13 +1,6 @@
 //! Takes one request through the tower layer: its decision, any wait, and its response.
 //!
-//! [`Settings::check`] denies the request, admits it, or *parks* it. A request is parked if it must
-//! wait in a queue, or for the cluster member that owns its key under an exact limit. A parked
-//! request keeps a copy of its attributes (the named values that rules read), and is decided again
-//! after each wait.
-//!
-//! An admitted request has a `Guard`, which holds its concurrency slots and any charge that is
-//! still due. [`Admitted::finish`] gives the guard the response's status, adds the rate-limit
-//! headers, and moves the guard into the response.
+//! A parked request keeps a copy of its attributes, because it is decided again after each wait.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -133,7 +126,7 @@ impl Settings {
                 estimate: Estimate::Hits,
                 prices: None,
             };
-            inner.decide_listed(turn, &[descriptor], (1, sampled_at), Some(context))
+            inner.decide_listed(turn, &[descriptor], 1, sampled_at, Some(context))
         });
         if OpenRequest::is_parked(open) {
             return None;

@@ -1,15 +1,6 @@
 //! The asynchronous checks of a `Limiter`, which can wait before their decision and hold something
-//! after it.
-//!
-//! They serve the rules that a synchronous check cannot enforce. Under an exact limit, a request
-//! asks the cluster member that *owns* its key for quota. Under a queue it waits for its turn. Once
-//! admitted, it may hold a *slot* of a concurrency limit, or a *reservation*, which is an estimate
-//! that counts against a rate until the real cost is known.
-//!
-//! Such a check is decided in a loop: while the request is *parked*, it waits and is decided again.
-//! Its state between attempts is an `OpenRequest`, which most requests never need. The resulting
-//! [`Admission`] has the decision, and a [`Guard`] with the slots and reservations that the request
-//! holds until it ends.
+//! after it. Such a check is decided in a loop: while the request is parked, it waits and is
+//! decided again.
 
 mod guard;
 
@@ -263,8 +254,7 @@ impl Limiter {
     ) -> Admission<'_> {
         let mut open = None;
         let decision = loop {
-            let decision =
-                self.attempt_admission(descriptors, hits, (estimate, amounts), &mut open);
+            let decision = self.attempt_admission(descriptors, hits, estimate, amounts, &mut open);
             match &mut open {
                 Some(open) if open.flight.is_parked() => self.0.wait(open).await,
                 _ => break decision,
@@ -284,7 +274,8 @@ impl Limiter {
         &self,
         descriptors: &[&[(&str, impl AsRef<[u8]>)]],
         hits: u64,
-        (estimate, amounts): (Estimate, Amounts<'_>),
+        estimate: Estimate,
+        amounts: Amounts<'_>,
         open: &mut Option<OpenRequest>,
     ) -> Decision<'_> {
         let all: SmallVec<[_; 4]> = descriptors.iter().map(|pairs| entries(pairs)).collect();

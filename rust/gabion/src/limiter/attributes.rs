@@ -1,12 +1,7 @@
 //! One descriptor of a request, as the limiter passes it to rule selection.
 //!
-//! An *attribute* is a name with a value, such as `user=ann`, and a *descriptor* is a list of such
-//! pairs. There are two kinds of rules. A rule with `match: request` picks what it needs from all
-//! attributes of the request. Any other rule applies only if its keys are exactly those of the
-//! descriptor. [`Attributes`] has the input of each kind.
-//!
-//! A program that embeds the limiter lists its attributes in advance. A proxy's attributes each
-//! cost a call into the proxy, so they are read on demand through a [`Frame`].
+//! A program lists its attributes in advance. A proxy's attributes each cost a call into the proxy,
+//! so they are read on demand through a [`Frame`].
 
 use std::net::IpAddr;
 

@@ -1,8 +1,4 @@
 //! Collects a limiter's settings and starts it.
-//!
-//! `Builder` is how a program configures a `Limiter` beyond a single rate. Its setters only store
-//! values. `build` parses the policy, starts the runtime with its counter table and any gossip
-//! thread, and then starts the thread that watches the policy's file, if that was asked for.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,13 +1,7 @@
-//! The result of a `Limiter`'s check: whether the request may proceed, and the figures for its
-//! rate-limit headers.
+//! Condenses the findings of a check to the one rule that matters to the caller.
 //!
-//! The pipeline returns a `Summary`, with one *finding* (a verdict and its counter reading) for
-//! each rule that applied. A [`Decision`] condenses that to the one rule that matters to the
-//! caller. A rule is *enforced* if it can deny, as opposed to a dry run, which only reports.
-//!
-//! A decision is `Copy` and allocates nothing. It names rules by indices into the limiter's
-//! [`Labels`], which hold the rules' names and texts and outlive reloads. A caller can thus keep a
-//! decision for as long as the limiter.
+//! A [`Decision`] is `Copy` and allocates nothing. It names rules by indices into the limiter's
+//! [`Labels`], which outlive reloads, so a caller can keep a decision for as long as the limiter.
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -1,12 +1,8 @@
 //! The attributes and the compiled rules of one domain of a proxy.
 //!
-//! A *domain* is a named group of rules, and the proxy names one for each request. An *attribute*
-//! is a named value of the request, such as `path`, and is *raw* if it comes straight from the
-//! proxy. A `Domain` is built when the policy loads, and tells the request path what to read.
-//!
-//! Names are resolved to indices here, so that a request looks up none. The rule table numbers the
-//! raw attributes of all domains, and calls those numbers *source slots*. Each domain has a shorter
-//! list, with only the attributes that its rules read, and `by_slot` maps from one to the other.
+//! Names are resolved to indices when the policy loads, so that a request looks up no name. The
+//! rule table numbers the raw attributes of all domains. Each domain has a shorter list, with only
+//! the attributes that its rules read.
 
 use std::sync::Arc;
 
@@ -22,7 +18,7 @@ pub(super) struct Domain {
     pub(super) program: Option<Arc<Program>>,
     pub(super) attributes: Box<[Attribute]>,
     /// For each of the table's source slots: the index of its attribute, if the domain has it.
-    pub(super) by_slot: Box<[Option<u16>]>,
+    pub(super) by_source: Box<[Option<u16>]>,
     /// The lists of keys that the rules without `match: request` match, as indices of `attributes`.
     pub(super) descriptors: Vec<Vec<usize>>,
     /// Whether any rule has `match: request`, and so picks single attributes.
@@ -51,7 +47,7 @@ impl Domain {
             name: name.into(),
             program: table.program(name.as_bytes()).cloned(),
             attributes: needs.attributes.iter().map(attribute).collect(),
-            by_slot: table.sources().iter().map(index_of).collect(),
+            by_source: table.sources().iter().map(index_of).collect(),
             descriptors: needs.descriptors.clone(),
             has_request_rules: needs.has_request_rules,
         }

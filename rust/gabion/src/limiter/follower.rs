@@ -1,11 +1,7 @@
-//! Reloads a limiter on a thread of its own, when its files change or on request.
+//! Reloads a limiter when its files change, or on a proxy's [`ReloadRequest`].
 //!
-//! The thread waits for a [`ReloadRequest`], and polls the files whenever that wait times out. It
-//! holds the limiter weakly, so that it does not keep the limiter alive.
-//!
-//! A reload blocks while it reads files and moves counters, which is why it has a thread.
-//! `Builder::watch` and the Envoy module start it. Only a proxy sends requests, each with a new
-//! *loader*: the function that reads the configuration, now and whenever its files change.
+//! A reload blocks while it reads files and moves counters, so it has a thread of its own. The
+//! thread holds the limiter weakly, so that it does not keep the limiter alive.
 
 use std::io;
 use std::sync::mpsc::{self, RecvTimeoutError};

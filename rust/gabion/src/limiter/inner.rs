@@ -1,13 +1,5 @@
-//! The state that all clones of a `Limiter` share.
-//!
-//! [`Inner`] owns the runtime (the active policy, the counters and gossip) and the *workers*, which
-//! are per-thread buffers that cache the policy. It has three jobs:
-//!
-//! - It is the entry point of every decision, which borrows the thread's worker for one `Turn`.
-//! - It runs reloads, one at a time. Each reads the configuration through a *loader* function,
-//!   switches the runtime to it, and reports the result as an event.
-//! - It implements [`Adapter`], through which the admin API explains requests and reloads the
-//!   policy.
+//! The state that all clones of a `Limiter` share: the entry point of each decision, the reloads,
+//! which run one at a time, and the admin API's [`Adapter`].
 
 use std::hint::cold_path;
 use std::ops::Deref;
@@ -135,7 +127,7 @@ impl Inner {
         context: Option<AsyncContext<'_>>,
     ) -> Decision<'_> {
         let sampled_at = self.begin_sample();
-        self.with_worker(|turn| self.decide_listed(turn, descriptors, (hits, sampled_at), context))
+        self.with_worker(|turn| self.decide_listed(turn, descriptors, hits, sampled_at, context))
     }
 
     /// Decides a request whose attributes are listed, and counts it once its decision is final.
@@ -148,7 +140,8 @@ impl Inner {
         &self,
         turn: &mut Turn<'_>,
         descriptors: &[Attributes<'_>],
-        (hits, sampled_at): (u64, Option<Instant>),
+        hits: u64,
+        sampled_at: Option<Instant>,
         mut context: Option<AsyncContext<'_>>,
     ) -> Decision<'_> {
         let policy = turn.policy;
@@ -171,7 +164,7 @@ impl Inner {
             // Its rules with `delay` have admitted it without a delay, so its other rules follow
             // now.
             Some(context) if OpenRequest::is_unfinished(context.open) => {
-                return self.decide_listed(turn, descriptors, (hits, sampled_at), Some(context));
+                return self.decide_listed(turn, descriptors, hits, sampled_at, Some(context));
             }
             // The charge for a response is not a request.
             _ if descriptors

@@ -1,10 +1,5 @@
 //! Gives a program that embeds a `Limiter` its metrics and status, without the admin API's HTTP
-//! service.
-//!
-//! `Limiter::metrics` renders the Prometheus text. `Instance` is the trait from which the crate
-//! `gabion-admin` builds its pages, and is implemented here so that those builders accept a
-//! limiter. Each thread counts its requests separately, so a reader first flushes those counts into
-//! the shared totals.
+//! service. Each thread counts its requests separately, so a reader first flushes those counts.
 
 use gabion_admin::instance::{Instance, RuleState, Summary};
 use gabion_admin::metrics::Format;

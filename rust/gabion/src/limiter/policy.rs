@@ -1,14 +1,7 @@
-//! One configuration of a `Limiter`, prepared for the request path.
+//! One configuration of a limiter, with what is precomputed from it so that requests need not.
 //!
-//! A [`Policy`] wraps the runtime's `Ruleset` (the rules and their counters) with what the limiter
-//! precomputes from it, so that requests need not. A policy never changes, and a reload builds
-//! another. Two things outlive it:
-//!
-//! - Each rule's statistics, so that metrics never fall. To avoid contention, each *worker* (the
-//!   buffers of one thread) adds to its own copy, and readers sum the copies. A worker's index is
-//!   its *seat*.
-//! - The [`Labels`], which have the name and the response texts of each rule. Decisions borrow
-//!   them, and a caller may keep a decision across a reload.
+//! A [`Policy`] never changes, and a reload builds another. Each rule's [`RuleState`] outlives the
+//! policy, so that metrics never fall, and so do the [`Labels`].
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
@@ -93,8 +86,8 @@ pub(super) struct LongestDelay<'d> {
 pub(super) struct RuleState {
     /// The statistics that any thread may add to.
     stats: RuleStats,
-    /// The counts that each worker keeps apart from `stats`, by seat. They are allocated on first
-    /// use.
+    /// The counts that each worker keeps apart from `stats`, so that threads do not contend. They
+    /// are allocated on first use.
     of_workers: OnceLock<Box<[OnceLock<Arc<RuleStats>>]>>,
     /// Throttles the rule's denial log.
     pub(super) denials: Gate,
@@ -103,17 +96,17 @@ pub(super) struct RuleState {
 }
 
 impl RuleState {
-    fn of_worker(&self, seat: usize) -> Arc<RuleStats> {
+    fn of_worker(&self, worker: usize) -> Arc<RuleStats> {
         let all = self
             .of_workers
             .get_or_init(|| (0..WORKERS).map(|_| OnceLock::new()).collect());
-        Arc::clone(all[seat].get_or_init(Arc::default))
+        Arc::clone(all[worker].get_or_init(Arc::default))
     }
 
     fn counts(&self) -> RuleCounts {
         let mut counts = self.stats.counts();
-        let seats = self.of_workers.get().into_iter().flatten();
-        for stats in seats.filter_map(OnceLock::get) {
+        let workers = self.of_workers.get().into_iter().flatten();
+        for stats in workers.filter_map(OnceLock::get) {
             counts.add(stats.counts());
         }
         counts
@@ -216,13 +209,13 @@ impl Policy {
         &self.states[usize::from(rule)].stats
     }
 
-    /// The statistics that only the worker in this seat adds to; none for a large policy.
-    pub(super) fn stats_of_worker(&self, seat: usize) -> Box<[Arc<RuleStats>]> {
+    /// The statistics that only the worker with this index adds to; none for a large policy.
+    pub(super) fn stats_of_worker(&self, worker: usize) -> Box<[Arc<RuleStats>]> {
         if self.states.len() > OWN_STATS_RULES_MAX {
             return Box::default();
         }
         let states = self.states.iter();
-        states.map(|state| state.of_worker(seat)).collect()
+        states.map(|state| state.of_worker(worker)).collect()
     }
 
     /// The index of a rule's [`Label`].

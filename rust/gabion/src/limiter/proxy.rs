@@ -1,13 +1,8 @@
 //! A limiter inside a proxy that has its own threads and event loop, such as Envoy.
 //!
-//! The proxy names a *domain* (a group of rules) for each request, and supplies the *attributes*
-//! (named values, such as `path`) that those rules read. The limiter is called a member because it
-//! is one member of the cluster that shares counts.
-//!
 //! The proxy reads a [`Config`], starts a [`Member`], and calls [`Member::attempt`] for each
-//! request. That never blocks: a request that needs an answer from other members, as under an exact
-//! limit, comes back [`Parked`]. The proxy then awaits [`Member::wait`] off its worker thread, and
-//! tries again. Reloads run on a separate thread too.
+//! request. That never blocks: a request that must wait comes back [`Parked`]. The proxy then
+//! awaits [`Member::wait`] off its worker thread, and tries again.
 
 mod attempt;
 mod config;
@@ -195,7 +190,7 @@ impl Member {
         let mut attempt = parked.map_or(Attempt::UnknownDomain, Attempt::Parked);
         let read = |name: &str, _| value(name);
         // This interface has no prices for single rules (`None`), and no request headers to list.
-        self.attempt_in(&mut attempt, (request, None), read, &|_| {});
+        self.attempt_in(&mut attempt, request, None, read, &|_| {});
         attempt
     }
 

@@ -1,17 +1,7 @@
-//! One request of a `Limiter`, as the pipeline sees it.
+//! One request of a limiter, as the pipeline and the recorder see it.
 //!
-//! The pipeline is the crate that matches rules and charges counters for every kind of host. It
-//! works on *checks*, one for each rule that applies, and returns a *finding* for each: the check
-//! with its verdict. A check has only the hash of its key, and not the request's values.
-//!
-//! [`Request`] keeps those values, as *descriptors* (lists of `key=value` pairs). It implements the
-//! traits `Store` and `Host`, through which the pipeline asks for the counters and for facts such
-//! as the client's address. It also records findings for operators, in the samples, the history and
-//! the denial log, and answers the admin API's `explain`. The module `run` has the decision itself.
-//!
-//! A `Batch` is the list of a request's checks, and a `Selector` fills it. The *samples* have the
-//! keys and latencies of a small share of requests, and the *history* has recent denials, delays
-//! and clients. The admin API shows both.
+//! A [`Check`] has only the hash of its key. [`Request`] keeps the values, for bans, queues, logs
+//! and the admin API's `explain`. The module `run` has the decision itself.
 
 use std::time::Instant;
 

@@ -1,20 +1,9 @@
-//! Decides a `Limiter`'s request, on a fast path if it can.
-//!
-//! Every check of the library or a proxy comes here with a `Turn`, which is its thread's use of a
-//! set of buffers. One buffer is the `Batch`, with a *check* for each rule that applies. A
-//! *finding* is a check with its verdict.
+//! Decides a limiter's request, on a fast path if it can.
 //!
 //! [`Batch::run`] selects the rules and, if they only count, charges them. That part is inlined,
-//! and most requests end there. The others continue out of line in [`Request::finish`]:
-//!
-//! - A request that the table has denied, or could not count, only needs its findings reported.
-//! - A *rare* request is not charged yet, because it needs more than a count, such as a concurrency
-//!   slot, a cost for each rule, a delay, or quota from the member that owns an exact key. It goes
-//!   through the *life cycle*, the state machine in `Flight`, which may *park* it. Its caller then
-//!   waits and decides it again, with its state kept in an [`OpenRequest`].
-//!
-//! Hits are also recorded in a `HitWeight`, which says how much of a key's remaining quota they
-//! took. That decides whether the gossip thread is woken to tell the peers at once.
+//! and most requests end there. The others continue out of line in [`Request::finish`]. A request
+//! that needs more than a count may be parked there. Its caller then waits and decides it again,
+//! with its state kept in an [`OpenRequest`].
 
 mod delayed;
 
@@ -541,7 +530,7 @@ impl Request<'_> {
             self.put_delay_first(batch, open, estimate, now_ns);
         }
         open.flight
-            .begin(&services.owners, batch, self, (end, estimate), now_ns);
+            .begin(&services.owners, batch, self, end, estimate, now_ns);
     }
 
     /// Passes the verdict to the life cycle, which keeps what an admitted request holds.

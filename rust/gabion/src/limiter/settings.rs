@@ -1,12 +1,7 @@
 //! Reads a `Limiter`'s policy, and turns it into the compiled rules and the [`Setup`] that its
 //! runtime starts or reloads with.
 //!
-//! A `Source` is the policy's text. `Settings::read` parses it and chooses the domain (the group of
-//! rules) that checks use. `Settings::prepare` compiles the rules and sizes gossip for them. A
-//! proxy parses its own policy, and calls only `prepare`.
-//!
-//! The builder's [`Settings`] stay for the life of the limiter, and are applied to each policy
-//! again. Nothing here changes the running limiter, so an invalid policy leaves it as it was.
+//! Nothing here changes the running limiter, so an invalid policy leaves the limiter as it was.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;

@@ -1,13 +1,8 @@
-//! The fastest path of a synchronous check: one attribute, under a policy whose domain has only one
-//! rule (the *sole* rule).
+//! The fastest path of a synchronous check: one attribute, under a domain's only rule.
 //!
 //! That is the case for `Limiter::per_key`. Selecting rules then comes down to hashing the
-//! attribute's value, and no list of checks is needed. If the attribute is not the rule's key, the
-//! check takes the general path, `decide_listed`.
-//!
-//! The result is a `Progress`. `Admitted` ends the check here. `Charged` means that the table
-//! denied the request or could not count it, and `Selected` that nothing is charged yet, as for a
-//! request that is sampled for statistics. Both continue in `Request::finish`, like any other.
+//! attribute's value, and no list of checks is needed. A request that is not admitted at once
+//! continues in `Request::finish`, like any other.
 
 use std::time::Instant;
 
@@ -72,7 +67,7 @@ impl Inner {
                     None => {
                         let entries = [(name, value)];
                         let descriptors = [Attributes::of(&entries)];
-                        return self.decide_listed(turn, &descriptors, (1, sampled_at), None);
+                        return self.decide_listed(turn, &descriptors, 1, sampled_at, None);
                     }
                 };
                 self.finish_one(turn, (name, value), sampled_at, charged)

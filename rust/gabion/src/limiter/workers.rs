@@ -1,14 +1,9 @@
-//! Gives each thread what it needs for a decision: the policy, a buffer for the request's matching
-//! rules (a `Batch`), and statistics of its own.
+//! Gives each thread its own [`Worker`], so that a typical decision writes no memory that other
+//! threads use, apart from its counters.
 //!
-//! A typical decision thus writes no memory that other threads use, apart from its counters. A
-//! [`Worker`] is that set of buffers, and not a thread. It lives in one of [`WORKERS`] array
-//! elements, called *seats*. A thread picks a seat by its own number, and locks it for one
-//! decision, which is a [`Turn`].
-//!
-//! Each seat caches the active policy. A reload therefore *closes* all seats, which waits for their
-//! running decisions, and opens them again with the new policy. If a thread finds its seat closed,
-//! or busy with another thread, it allocates a spare worker instead of waiting.
+//! Each [`WorkerCell`] caches the active policy. A reload therefore closes all cells, which waits
+//! for their running decisions, and opens them again with the new policy. If a thread finds its
+//! cell closed, or busy with another thread, it allocates a spare worker instead of waiting.
 
 use std::cell::Cell;
 use std::hint::cold_path;
@@ -30,7 +25,7 @@ thread_local! {
     static THREAD: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Gives this thread the next number, so that consecutive threads take different seats.
+/// Gives this thread the next number, so that consecutive threads take different cells.
 #[cold]
 fn number_thread() -> usize {
     static THREADS: AtomicUsize = AtomicUsize::new(1);
@@ -38,31 +33,32 @@ fn number_thread() -> usize {
     THREAD.get()
 }
 
-pub(super) struct Workers<P>(Arc<[Seat<P>; WORKERS]>);
+pub(super) struct Workers<P>(Arc<[WorkerCell<P>; WORKERS]>);
 
-/// The place of one worker, on cache lines of its own.
+/// The place of one worker, on cache lines of its own. A thread picks a cell by the thread's
+/// number, and locks the cell for one [`Turn`].
 #[repr(align(128))]
-struct Seat<P> {
+struct WorkerCell<P> {
     /// `None` while it is closed. Unlike a mutex, this lock is released by a plain store.
     open: TryLock<Option<Active<P>>>,
     requests: Verdicts,
 }
 
-/// The requests that were decided in one seat.
+/// The requests that were decided in one cell.
 #[derive(Default)]
 struct Verdicts {
     allowed: Requests,
     denied: Requests,
 }
 
-/// An open seat: the active policy, and the worker that decides under it.
+/// An open cell: the active policy, and the worker that decides under it.
 struct Active<P> {
     policy: Arc<P>,
-    /// Allocated by the first decision, since most seats never have a thread.
+    /// Allocated by the first decision, since most cells never have a thread.
     worker: Option<Box<Worker>>,
 }
 
-/// A count of requests. Only the holder of the seat adds to it, which needs no atomic addition. Any
+/// A count of requests. Only the holder of the cell adds to it, which needs no atomic addition. Any
 /// thread can flush it, by raising `passed_on` to `counted`.
 #[derive(Default)]
 struct Requests {
@@ -85,6 +81,7 @@ impl Requests {
     }
 }
 
+/// The buffers and statistics with which one thread decides. A worker is not itself a thread.
 #[derive(Default)]
 pub(super) struct Worker {
     pub(super) batch: Batch,
@@ -95,12 +92,12 @@ pub(super) struct Worker {
 
 impl Worker {
     #[cold]
-    fn new(policy: &Policy, seat: usize) -> Box<Worker> {
+    fn new(policy: &Policy, index: usize) -> Box<Worker> {
         let mut worker = Box::<Worker>::default();
         // The batch may cache the start of each key's hash, because a worker lasts for only one
         // policy.
         worker.batch.cache_key_states();
-        worker.stats = OwnStats(policy.stats_of_worker(seat));
+        worker.stats = OwnStats(policy.stats_of_worker(index));
         worker
     }
 }
@@ -156,7 +153,7 @@ fn note_match(of_worker: &RuleStats, policy: &Policy, rule: RuleIdx, now_ns: u64
     }
 }
 
-/// A worker for one decision, outside the seats. `entered` registers the decision with the engine,
+/// A worker for one decision, outside the cells. `entered` registers the decision with the engine,
 /// so that a reload can wait for its end. A spare is boxed because it is large: on the stack, every
 /// decision would have to probe its pages.
 struct Spare<P> {
@@ -180,18 +177,18 @@ pub(crate) struct Turn<'t> {
     pub(super) services: &'t Services,
     pub(crate) policy: &'t Policy,
     pub(super) worker: &'t mut Worker,
-    /// The counts of the worker's seat; `None` for a spare worker.
-    seat: Option<&'t Verdicts>,
+    /// The counts of the worker's cell; `None` for a spare worker.
+    cell: Option<&'t Verdicts>,
 }
 
 impl Turn<'_> {
-    /// Counts a request. A seat's count reaches the tally with the next [`Workers::flush`]. A spare
-    /// worker has no seat, and adds to the tally at once.
+    /// Counts a request. A cell's count reaches the tally with the next [`Workers::flush`]. A spare
+    /// worker has no cell, and adds to the tally at once.
     #[inline(always)]
     pub(super) fn count_request(&self, is_allowed: bool) {
-        match self.seat {
-            Some(seat) if is_allowed => seat.allowed.count(),
-            Some(seat) => seat.denied.count(),
+        match self.cell {
+            Some(cell) if is_allowed => cell.allowed.count(),
+            Some(cell) => cell.denied.count(),
             None => {
                 cold_path();
                 self.services.warnings.tally.requests(!is_allowed).add(1);
@@ -201,15 +198,15 @@ impl Turn<'_> {
 }
 
 impl<P: AsRef<Policy> + Send + Sync> Workers<P> {
-    /// Creates the seats, all closed until `set` gives them a policy.
+    /// Creates the cells, all closed until `set` gives them a policy.
     pub(super) fn closed() -> Self {
-        Workers(Arc::new(std::array::from_fn(|_| Seat {
+        Workers(Arc::new(std::array::from_fn(|_| WorkerCell {
             open: TryLock::new(None),
             requests: Verdicts::default(),
         })))
     }
 
-    /// Runs one decision. It never waits for a seat. A spare worker can wait briefly, while a
+    /// Runs one decision. It never waits for a cell. A spare worker can wait briefly, while a
     /// reload moves the counters to a new table.
     #[inline(always)]
     pub(super) fn with<T>(
@@ -221,16 +218,16 @@ impl<P: AsRef<Policy> + Send + Sync> Workers<P> {
             0 => number_thread() % WORKERS,
             number => number % WORKERS,
         };
-        let seat = &self.0[index];
-        // A closed seat is unlocked again at once, so that a reload need not wait for this
+        let cell = &self.0[index];
+        // A closed cell is unlocked again at once, so that a reload need not wait for this
         // decision.
-        let mut locked = seat.open.try_lock().filter(|open| open.is_some());
+        let mut locked = cell.open.try_lock().filter(|open| open.is_some());
         let mut spare = None;
-        let (policy, worker, seat) = match locked.as_deref_mut() {
+        let (policy, worker, cell) = match locked.as_deref_mut() {
             Some(Some(Active { policy, worker })) => {
                 let policy: &P = policy;
                 let worker = worker.get_or_insert_with(|| Worker::new(policy.as_ref(), index));
-                (policy, &mut **worker, Some(&seat.requests))
+                (policy, &mut **worker, Some(&cell.requests))
             }
             _ => {
                 let spare = &mut **spare.insert(Spare::new(engine));
@@ -241,7 +238,7 @@ impl<P: AsRef<Policy> + Send + Sync> Workers<P> {
             services: engine,
             policy: policy.as_ref(),
             worker,
-            seat,
+            cell,
         };
         let decided = decide(&mut turn, policy);
         // The explicit test saves the common case a call to the drop code of `None`.
@@ -254,38 +251,38 @@ impl<P: AsRef<Policy> + Send + Sync> Workers<P> {
 
     /// Adds the requests that the workers have counted to the tally.
     pub(super) fn flush(&self, tally: &Tally) {
-        for seat in &*self.0 {
-            tally.allowed.add(seat.requests.allowed.take());
-            tally.denied.add(seat.requests.denied.take());
+        for cell in &*self.0 {
+            tally.allowed.add(cell.requests.allowed.take());
+            tally.denied.add(cell.requests.denied.take());
         }
     }
 
     /// A function that does as `flush` does, and does not keep the workers alive.
     pub(super) fn flusher(&self) -> impl Fn(&Tally) + Send + use<P> {
-        let seats = Arc::downgrade(&self.0);
+        let cells = Arc::downgrade(&self.0);
         move |tally| {
-            if let Some(seats) = seats.upgrade() {
-                Workers(seats).flush(tally);
+            if let Some(cells) = cells.upgrade() {
+                Workers(cells).flush(tally);
             }
         }
     }
 
-    /// Opens the seats for `policy`, or closes them. When this returns, no worker in a seat decides
+    /// Opens the cells for `policy`, or closes them. When this returns, no worker in a cell decides
     /// under the previous policy.
     pub(super) fn set(&self, policy: Option<&Arc<P>>) {
-        for seat in &*self.0 {
+        for cell in &*self.0 {
             let next = policy.map(|policy| Active {
                 policy: Arc::clone(policy),
                 worker: None,
             });
-            // The seat is unlocked at the end of this statement, before the old policy is dropped.
-            let before = std::mem::replace(&mut *seat.lock(), next);
+            // The cell is unlocked at the end of this statement, before the old policy is dropped.
+            let before = std::mem::replace(&mut *cell.lock(), next);
             drop(before);
         }
     }
 }
 
-impl<P> Seat<P> {
+impl<P> WorkerCell<P> {
     /// Waits for the decision that is using it.
     fn lock(&self) -> Locked<'_, Option<Active<P>>> {
         loop {

@@ -1,12 +1,8 @@
-//! Charges and frees what an admitted request holds, when it responds or ends.
-//!
-//! A `Flight` is the state of such a request: its concurrency slots, its *reservations* (estimates
-//! that count against a rate until the real cost is known), and any charge that depends on its
-//! response. The library's `Guard` and gabiond's leases call these methods to advance it.
+//! Charges and frees what an admitted request's [`Flight`] holds, when the request responds or
+//! ends.
 //!
 //! A reload may have happened since the request was admitted, so each such step runs like a
-//! decision, under the policy that is active now. Its charges are counted in the rule's statistics,
-//! and can wake gossip.
+//! decision, under the policy that is active now.
 
 use gabion_pipeline::lifecycle::{Charging, Lifecycle};
 use gabion_rule::in_flight::Report;

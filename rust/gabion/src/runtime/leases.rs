@@ -1,12 +1,8 @@
 //! Issues, ends and expires the leases of an engine.
 //!
-//! A *lease* keeps a running request's concurrency slots and reserved quota under an id, for a
-//! caller in another process, such as gabiond's clients. The caller ends the lease with a
-//! *release*, which can report the request's real cost. It may send that to any member of the
-//! cluster, so a release that finds no lease here is passed on through the gossip thread.
-//!
-//! If no release comes, the lease expires, frees its slots and pays its estimates. A lease that can
-//! then still take a cost is a *record*. spec: slt-9
+//! A caller may send its release to any member of the cluster, so a release that finds no lease
+//! here is passed on through the gossip thread. If no release comes, the lease expires, frees its
+//! slots and pays its estimates. Its record can then still take a cost. spec: slt-9
 
 use std::time::Duration;
 

@@ -1,12 +1,7 @@
-//! Gives the gossip thread (the *driver*) access to an engine's leases.
+//! Gives the gossip thread, which lives in a lower crate, access to an engine's leases.
 //!
-//! A *lease* keeps the concurrency slots and reserved quota of a request that a caller of gabiond
-//! is running. The caller ends it with a *release*, which it may send to any member. The driver
-//! lives in a lower crate, so it reaches the leases through the two traits that `Lessor`
-//! implements.
-//!
-//! The driver ends a lease when a peer forwards its release. It also moves the leases of a member
-//! that stops, so that their requests stay counted: `pack` turns them into transfers, the driver
+//! That thread ends a lease when a peer forwards its release. It also moves the leases of a member
+//! that stops, so that their requests stay counted: `pack` turns them into transfers, the thread
 //! offers those to peers, which `adopt` them, and `unpack` frees them here. Leases that no peer
 //! takes are saved beside the state file, or else charged their estimates. spec: slt-12
 //!

@@ -1,13 +1,7 @@
 //! The life cycle of a limiter in one process: start-up, readiness, reload, shutdown and warnings.
 //!
-//! A `Runtime` is one *member* of a cluster. It owns the counter table, the clock, and the
-//! *driver*, which is the thread that gossips counts and writes the state file. The library's
-//! `Limiter` and gabiond are built on it, and are called its *adapters*.
-//!
-//! An adapter describes its rules in a [`Setup`], keeps what it derives from them in a [`Policy`],
-//! and decides through the [`Engine`]. A gossip error never stops decisions. This file has the
-//! runtime's state, its readiness and its shutdown, and the modules `start` and `reload` have the
-//! rest.
+//! An [`Adapter`] describes its rules in a [`Setup`], keeps what it derives from them in a
+//! [`Policy`], and decides through the [`Engine`]. A gossip error never stops decisions.
 
 mod admin;
 mod changes;

@@ -1,16 +1,8 @@
 //! The configuration that a reload replaces.
 //!
-//! A policy never changes, so each request is decided by one configuration. Every *adapter* (the
-//! library's `Limiter`, or gabiond) has its own [`Policy`] type around a [`Ruleset`]. The ruleset
-//! binds the rules to the [`Resources`] that the runtime keeps over reloads, such as the counters.
-//!
-//! The pipeline, which matches and charges rules, is in a lower crate and knows only traits. The
-//! ruleset implements them: `Rules` for the rules, `Store` for the counters, and `Host` for
-//! requests that wait. It also records denials and `notify` thresholds for operators.
-//!
-//! A *slot* is what an admitted request holds while it runs, as under a concurrency limit. A
-//! *check* is one counter that a request must pass, and a *finding* is a check with its verdict. A
-//! *limit override* is a limit that a request states for itself.
+//! A [`Policy`] never changes, so each request is decided by one configuration. Its [`Ruleset`]
+//! binds the rules to the [`Resources`] that the runtime keeps over reloads, and implements the
+//! traits through which the pipeline reads both.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

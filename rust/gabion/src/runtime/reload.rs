@@ -1,14 +1,8 @@
 //! Switches to another configuration without losing a count. An error changes nothing.
 //!
-//! If the table's layout stays the same, so does its memory. Otherwise the rows are copied to a
-//! new table, while decisions and gossip already use that. Rows are copied only after the last
-//! decision under the old policy, so no hit lands in a row that was already copied.
-//!
-//! The *engine* holds the policy that decisions read, and the *driver* is the gossip thread, which
-//! a `Link` reaches. *Specs* describe each rule's counters to the table and the driver. A removed
-//! rule is *retained*: it keeps its rows for a while, in case a later reload brings it back.
-//! *Lookups* are lists that the policy reads from files or URLs, and *followers* are the threads
-//! that keep them current.
+//! If the table's layout stays the same, so does its memory. Otherwise the rows are copied to a new
+//! table, while decisions and gossip already use that. Rows are copied only after the last decision
+//! under the old policy, so no hit lands in a row that was already copied.
 
 use std::fmt;
 use std::sync::Arc;

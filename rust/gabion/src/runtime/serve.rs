@@ -1,13 +1,12 @@
 //! Routes HTTP requests to the admin API of a runtime, for gabiond's admin port and the library's
 //! `AdminService`.
 //!
-//! The pages are in `gabion-admin`. This file checks each request's token, which decides how much
-//! of each key a page may show. It also handles reloads, asks peers where a page needs their data
-//! (a *survey*), and moves slow work off the serving threads. Health and readiness probes are
-//! answered directly, so that they never wait behind such work.
+//! This file checks each request's token, which decides how much of each key a page may show. It
+//! also handles reloads, asks peers where a page needs their data, and moves slow work off the
+//! serving threads. Health and readiness probes are answered directly, so that they never wait
+//! behind such work.
 //!
-//! Pages are rendered from a `View`, which pins one policy and its counter table. A view is dropped
-//! before any long wait, so that it does not keep a replaced table in memory.
+//! A `View` is dropped before any long wait, so that it does not keep a replaced table in memory.
 
 use std::future::Future;
 use std::sync::Arc;

@@ -1,14 +1,8 @@
 //! Starts a runtime: makes the clock and the counters, loads the state file and starts gossip.
 //!
-//! The *driver* is the gossip thread. A member without a cluster runs one too, with no socket, if
-//! it has a state file, a queue, or requests in flight to count. A reload can create that need, so
-//! it also calls `start_driver` and `configure_owners`.
-//!
-//! Under an *exact* limit, one member, the *owner*, decides for each key, and the driver carries
-//! the requests to it. A *slot* is what a request in flight holds under a concurrency limit or a
-//! reservation. gabiond does not see requests end, so it keeps slots under *leases* that expire,
-//! and a `Lessor` gives the driver access to those. *Lookups* are lists that the policy reads from
-//! files or URLs, and *followers* are the threads that keep them current.
+//! A member without a cluster runs the gossip thread too, with no socket, if it has a state file, a
+//! queue, or requests in flight to count. A reload can create that need, so it also calls
+//! `start_driver` and `configure_owners`.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -256,7 +250,7 @@ impl<P: Policy> Runtime<P> {
         names.append(&mut queues);
         self.engine
             .owners
-            .configure(driver.exact(), (names, in_flight), timeout);
+            .configure(driver.exact(), names, in_flight, timeout);
         #[cfg(feature = "exact")]
         if P::HAS_LEASES {
             let mut lessor = Lessor::new(&self.engine, self.state_path.clone());

@@ -1,11 +1,8 @@
-//! Counts and logs what a limiter fails to count. Each kind of line is throttled.
+//! Counts and logs what a limiter fails to count, so that failing open is never silent.
 //!
-//! Gabion fails open: a request that cannot be counted, as when the counter table is full, is
-//! admitted. So that this is never silent, each [`Cause`] has a metric and a warning. The warning
-//! ends with advice from the *adapter* (the library, gabiond or a proxy), because each names its
-//! settings differently. Evicted keys and requests that match no rule are reported here too.
-//!
-//! Decisions call these methods, so each first makes a cheap test, and logs out of line.
+//! Each [`Cause`] has a metric and a throttled warning. The warning ends with the adapter's advice,
+//! because each adapter names its settings differently. Decisions call these methods, so each first
+//! makes a cheap test, and logs out of line.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,15 +1,10 @@
 //! Keeps the counters of removed rules in the table, so that a rule that returns goes on from its
-//! counts. spec: ret-1
-//!
-//! Otherwise a reload that drops a rule by mistake would give every client a new quota. Each reload
-//! calls `Retained::carry_over`, which appends the removed rules to the new table's specifications.
+//! counts. Otherwise a reload that drops a rule by mistake would give every client a new quota.
+//! spec: ret-1
 //!
 //! A retained rule follows the configured rules in the table. It is not enforced or charged, but is
 //! still replicated and saved. It is retained for a day, or until its hits have expired if that is
 //! sooner. The first reload after that frees its memory.
-//!
-//! `TableSpecs` describes each rule in parallel lists: for the counter table, for the *pump*, which
-//! moves counts between the table and gossip, and for gossip, which calls a rule a *limiter*.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,5 @@
 //! Serves the HTTP/1 connections of the forward-auth port.
 //!
-//! A proxy such as Traefik or Caddy calls this port with the headers of each client request, and
-//! asks whether to forward it. This module runs hyper on each connection (a `Visitor`), and passes
-//! each call without its body to `Endpoint::answer`.
-//!
 //! A proxy that fails open admits a request whose call breaks off. A client must not be able to
 //! cause that by sending huge headers. So the limits on headers are high, and a call that still
 //! exceeds them gets a complete error response rather than a reset connection.

@@ -1,9 +1,5 @@
-//! Translates the forwarded headers of a call into the request that Envoy would send.
-//!
-//! With forward auth, a proxy describes its client's request in `X-Forwarded-*` headers.
-//! `translate` turns those into *attributes*, named values such as the client's address, the method
-//! and the path. It groups the attributes into *descriptors*, the lists of key-value entries that
-//! rules match. The same rules can therefore serve Envoy and these proxies.
+//! Translates the `X-Forwarded-*` headers of a call into the request that Envoy would send, so that
+//! the same rules can serve Envoy and these proxies.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -1,9 +1,7 @@
 //! One `ShouldRateLimit` call: gRPC framing, compression, the size limit and the response.
 //!
 //! A [`Call`] is polled by its connection. It reads the request to its end, decodes the first
-//! message and has the service decide it. Usually all that happens in the first poll. A call is
-//! polled again only if its message is still arriving, or if it is *parked* to wait for other
-//! members.
+//! message and has the service decide it. Usually all that happens in the first poll.
 
 use std::io::Read;
 use std::mem::take;

@@ -1,7 +1,7 @@
 //! The time by which a caller needs its verdict, from the header `grpc-timeout`.
 //!
-//! A call that waits in a queue or for the owner of an exact key must be answered before its caller
-//! gives up, since Envoy then admits the request by default.
+//! A call that waits must be answered before its caller gives up, since Envoy then admits the
+//! request by default.
 // spec: exa-17
 
 use std::time::{Duration, Instant};

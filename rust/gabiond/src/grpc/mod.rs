@@ -1,12 +1,8 @@
-//! The gRPC server, built directly on h2.
+//! The gRPC server that Envoy calls, built directly on h2.
 //!
 //! One task serves each connection. It answers all calls that one read delivered and sends the
-//! responses in one write. Only a call that waits, for its client, in a queue or for another
-//! member, gets a future. Health checks and reflection are passed to tonic.
-//!
-//! This is the port that Envoy calls. `Server::run` accepts connections from a `Gate`, a listener
-//! with a connection limit, TLS and timeouts. `connection` drives each connection, and `call`
-//! decodes each call and has the `Service` decide it.
+//! responses in one write. Only a call that waits gets a future. Health checks and reflection are
+//! passed to tonic.
 
 mod bridge;
 mod call;

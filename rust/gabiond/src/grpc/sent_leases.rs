@@ -1,12 +1,8 @@
 //! Takes back the slots of calls that were cancelled after they had been answered.
 //!
 //! Envoy cancels a call when it times out or its client leaves. If the response was already on its
-//! way, Envoy never learns the slot's id, and the slot would stay in use until its expiry.
-//!
-//! A *slot* is what an admitted request holds while it runs, as under a concurrency limit, and its
-//! id is a *lease*. Each connection remembers the leases that it has sent, and its reader calls
-//! `cancel` for each stream that the client resets. Nothing confirms that a response has arrived,
-//! so the list simply keeps the latest `REVOCABLE_SLOTS`.
+//! way, Envoy never learns the lease's id, and the slot would stay in use until its expiry. Nothing
+//! confirms that a response has arrived, so each connection remembers its latest `REVOCABLE_SLOTS`.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,10 +1,7 @@
 //! Serves the connections of the JSON port, and reports those that do not speak HTTP.
 //!
-//! The port takes rate-limit calls as `POST /json`. Each connection (a `Visitor`) runs the parent
-//! module's router over HTTP/1 or HTTP/2, and attaches a `Caller` to every call. An answer can hand
-//! out a concurrency slot, so the socket is wrapped in a `Delivery`, which takes the slot back if
-//! the answer cannot be delivered. The handler and the `Delivery` share the list of those slots,
-//! `Unsent`.
+//! An answer can hand out a lease, so the socket is wrapped in a `Delivery`, which takes the lease
+//! back if the answer cannot be delivered.
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -32,7 +32,7 @@ use gabion_rule::{RuleIdx, RuleTable};
 
 use super::RELEASE_KEY;
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest};
-use named::{Named, highest_hits};
+use named::{NamedKeys, highest_hits};
 
 /// The value of a descriptor's first entry with `key`, without surrounding white space.
 fn value_of<'d>(descriptor: &'d RateLimitDescriptor, key: &str) -> Option<&'d [u8]> {
@@ -109,7 +109,7 @@ pub(super) fn of(
         report.cost = Some(call.hits_addend.into());
     }
     // The cost under each rule.
-    let named = Named::of(rules, &call.domain, descriptors);
+    let named = NamedKeys::of(rules, &call.domain, descriptors);
     let mut costs = named.hits_by_rule();
     if price::any(rules.table()) && !report.is_unserved {
         add_prices(rules, &call.domain, descriptors, report.cost, &mut costs);

@@ -1,9 +1,5 @@
-//! The metric families that only gabiond has.
-//!
-//! They follow the shared metrics on the admin port's `/metrics` page.
-//!
-//! The admin port calls `write` at each scrape. Nothing is stored here: every value is read from
-//! the running member or from the system, and the `Page` formats it.
+//! The metric families that only gabiond has. Each scrape reads them from the running member or
+//! from the system.
 
 mod ports;
 mod process;

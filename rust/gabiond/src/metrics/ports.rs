@@ -1,7 +1,4 @@
 //! Metrics of the listening ports: connections, gRPC streams that were reset, and certificates.
-//!
-//! They are written to the admin port's `/metrics` page at each scrape. `ports` has the name of
-//! each listener, which becomes the label `port`, and a `View` that reads its counters.
 
 use std::fmt;
 

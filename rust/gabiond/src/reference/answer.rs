@@ -1,12 +1,12 @@
-//! Turns a native response into that of envoyproxy/ratelimit, and counts it in that service's
-//! terms.
+//! Turns a native response into envoyproxy/ratelimit's, and counts it in that service's terms. The
+//! verdict stays, but the statuses, the headers and the metadata change.
 //!
-//! The pipeline has already given the verdict. This module changes what is reported: each
-//! descriptor's status, the headers and the metadata.
+//! That service's rules form a tree, in which each level matches one entry of a descriptor. Its
+//! statistics are named after the path, as `domain.key_value.key`. Most names follow from the
+//! configuration, and are looked up once. The number of names that include a request's values is
+//! bounded.
 //!
-//! That service's rules form a tree, and its statistics are named after a rule's path in the tree,
-//! as `domain.key_value.key`. Most names follow from the configuration, and are looked up once. A
-//! name can also include values from the request, and the number of such names is bounded.
+//! Without a `Process`, gabiond merely serves the rule files, and changes less of the response.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;

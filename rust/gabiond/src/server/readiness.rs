@@ -1,9 +1,4 @@
 //! Reports the member's state to gRPC health checks and systemd, in step with `/readyz`.
-//!
-//! The *member* is this process's rate limiter. It is starting until it has its rules and its
-//! peers' counts, then ready, and finally draining. Only a ready member should get traffic. The
-//! server runs `follow` while it serves, and calls `update` itself at the start and when the drain
-//! begins.
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -1,9 +1,5 @@
 //! Keeps what an admitted request holds, and charges for the request when it ends.
 //!
-//! An asynchronous check can leave a request with *slots* of concurrency limits, and with
-//! *reservations*, which are estimates that count against a rate until the real cost is known. A
-//! rule may also charge the request only for certain statuses, as for failed logins.
-//!
 //! A request ends in two steps. `respond` gives its status to the rules with
 //! `charge: {after: response}`. `end` then charges each reservation its real cost and frees the
 //! slots. Dropping a [`Guard`] takes both steps, so no request can leak a slot. A reload may come

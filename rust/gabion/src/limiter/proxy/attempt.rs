@@ -1,22 +1,13 @@
 //! Decides a proxy's request, with a fast path for the common case.
 //!
-//! The proxy calls `Member::attempt_in` for each request. That finds the request's *domain* (its
-//! group of rules), and sets up `Values`, which reads the request's attributes from the proxy on
-//! demand. A request that must wait comes back parked, and the proxy makes another attempt later.
-//!
 //! The fast path is the first attempt of a request in a domain whose rules all have
-//! `match: request`, and so pick single attributes. It is inlined into the proxy's hook, keeps its
-//! attributes on the stack, and ends as soon as every rule has admitted the request. Anything else
-//! continues in `Member::finish`, out of line: denials, sampled requests, waits, and rules that
-//! match whole descriptors (lists of `key=value` pairs). The split keeps the common case small,
-//! because a proxy evicts the limiter's code from the CPU's caches between requests.
+//! `match: request`. It is inlined into the proxy's hook, keeps its attributes on the stack, and
+//! ends as soon as every rule has admitted the request. Anything else continues in
+//! `Member::finish`, out of line. The split keeps the common case small, because a proxy evicts the
+//! limiter's code from the CPU's caches between requests.
 //!
 //! The lifetimes nest. `'v` is that of the proxy's values, `'r` that of the values and copies that
 //! this request has read, and `'x` that of the resolver of derived attributes.
-//!
-//! A `Turn` is the thread's use of the policy and its buffers for one decision. A `Selector`
-//! collects one *check* for each rule that applies. A few requests are *sampled*, which records
-//! their keys and their latency for the admin API.
 
 use std::cell::{Cell, OnceCell};
 use std::hint::cold_path;
@@ -154,7 +145,8 @@ impl Member {
     pub fn attempt_in<'m, 'v>(
         &'m self,
         attempt: &mut Attempt<'m>,
-        (request, prices): (&Request<'_>, Option<Prices<'_>>),
+        request: &Request<'_>,
+        prices: Option<Prices<'_>>,
         read: impl Read<'v>,
         headers: EachHeader<'_>,
     ) {
@@ -207,7 +199,7 @@ impl Member {
         let has_descriptors = !values.inputs.domain.descriptors.is_empty();
         // `UnknownDomain` is also the placeholder that a new request starts with.
         if has_descriptors || !matches!(attempt, Attempt::UnknownDomain) {
-            return self.finish(turn, values, (terms, sampled_at), None, attempt);
+            return self.finish(turn, values, terms, sampled_at, None, attempt);
         }
         let select = FirstAttempt {
             values,
@@ -226,7 +218,7 @@ impl Member {
                 // call that would drop it.
                 std::mem::forget(std::mem::replace(attempt, Attempt::Decided(admission)));
             }
-            so_far => self.finish(turn, values, (terms, sampled_at), Some(so_far), attempt),
+            so_far => self.finish(turn, values, terms, sampled_at, Some(so_far), attempt),
         }
     }
 
@@ -247,10 +239,12 @@ impl Member {
         &'m self,
         turn: &mut Turn<'_>,
         values: &Values<'_, 'x, '_, 'r, impl Read<'v>>,
-        (Terms { request, prices }, sampled_at): (Terms<'_>, Option<Instant>),
+        terms: Terms<'_>,
+        sampled_at: Option<Instant>,
         mut so_far: Option<(Progress<Decision<'m>>, Option<Matched>)>,
         attempt: &mut Attempt<'m>,
     ) {
+        let Terms { request, prices } = terms;
         let reporter = &self.0.reporter;
         // `open` is the state that a request keeps while it waits, or after its admission.
         let mut open = match std::mem::replace(attempt, Attempt::UnknownDomain) {
@@ -274,7 +268,7 @@ impl Member {
                         request.conclude_run(turn, reporter, progress, Some(context))
                     })
                 }
-                None => self.decide_descriptors(turn, values, (request.hits, sampled_at), context),
+                None => self.decide_descriptors(turn, values, request.hits, sampled_at, context),
             };
             if let Some(parked) = context.open.take_if(|open| open.flight.is_parked()) {
                 *attempt = Attempt::Parked(Parked(parked.into()));

@@ -1,12 +1,8 @@
 //! Assembles descriptors from a proxy's attributes, for the rules without `match: request`.
 //!
-//! Such a rule matches a whole *descriptor*: a list of `key=value` pairs, as Envoy would send it to
-//! a rate-limit service. Inside a proxy there are only single attributes, such as `host`. So one
-//! descriptor is built for each set of keys that the rules of the request's domain use, and is left
-//! out if the request lacks any of its values.
-//!
-//! One more descriptor stands for the request as a whole, for the rules with `match: request`. All
-//! descriptors are then decided together. This is the slow path of `Member::attempt`.
+//! One descriptor is built for each set of keys that the rules of the request's domain use, and is
+//! left out if the request lacks any of its values. One more descriptor stands for the request as a
+//! whole. All descriptors are then decided together, on the slow path.
 
 use std::time::Instant;
 
@@ -64,7 +60,8 @@ impl Member {
         &self,
         turn: &mut Turn<'_>,
         values: &Values<'_, 'x, '_, 'r, impl Read<'v>>,
-        (hits, sampled_at): (u64, Option<Instant>),
+        hits: u64,
+        sampled_at: Option<Instant>,
         context: &mut AsyncContext<'_>,
     ) -> Decision<'_> {
         let domain = values.inputs.domain;

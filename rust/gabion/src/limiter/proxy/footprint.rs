@@ -1,14 +1,8 @@
-//! Tells whether the policies of several filters of a proxy can share one limiter (a *member*),
-//! without reading or compiling them again.
+//! Tells whether the policies of several filters can share one member, without reading or compiling
+//! them again. The Envoy module asks that when a filter's configuration is added or changed.
 //!
-//! The Envoy module asks that when a filter's configuration is added or changed. All domains
-//! (groups of rules) of a member share its counter table, its flags, and its limited number of
-//! attributes. A [`Footprint`] summarizes what one policy uses of those. `fits_with` checks the
-//! capacities, `disagreement` finds conflicting declarations, and the other methods show whether a
-//! change to one policy affects another.
-//!
-//! A *raw* attribute comes from the request, and a *derived* attribute is computed by a policy, for
-//! example by a lookup.
+//! All domains of a member share its counter table, its flags, and its limited number of
+//! attributes. A [`Footprint`] summarizes what one policy uses of those.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,7 @@
-//! Reads each attribute (a named value, such as `path`) of a proxy's request when a rule first
-//! needs it, and keeps it for the rest of the decision.
+//! Reads each attribute of a proxy's request when a rule first needs it.
 //!
-//! Each read is a call into the proxy, so [`Inputs`] caches these *raw* attributes on the stack.
-//! [`Values`] adds the *derived* attributes, which the policy computes from raw attributes. It
-//! implements `Frame`, through which the rest of the limiter gets the request's values, and the
-//! client's address for bans and samples. `Member::attempt_in` builds both for each attempt.
+//! Each read is a call into the proxy, so [`Inputs`] caches the raw attributes on the stack.
+//! [`Values`] adds the attributes that the policy derives from them.
 //!
 //! Values borrow from the proxy for `'v` where they can, and are otherwise kept in [`Copies`] for
 //! `'r`. `'x` is the lifetime of the resolver of derived attributes.
@@ -119,11 +116,11 @@ impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> Source<'x> for Inputs<'_, 'r, R> {
         self.found(slot)
     }
 
-    /// Reads the attribute with this *slot*, which is its number among the raw attributes of all
-    /// domains. `by_slot` maps that to the domain's own list. An empty value is absent. spec: pol-1
+    /// Reads the attribute with this index among the raw attributes of all domains. `by_source`
+    /// maps that to the domain's own list. An empty value is absent. spec: pol-1
     #[inline(always)]
-    fn found(&self, slot: u16) -> Found<'x> {
-        let Some(&Some(index)) = self.domain.by_slot.get(usize::from(slot)) else {
+    fn found(&self, source: u16) -> Found<'x> {
+        let Some(&Some(index)) = self.domain.by_source.get(usize::from(source)) else {
             return Found::Absent;
         };
         match self.known.get(usize::from(index)).map(Cell::get) {

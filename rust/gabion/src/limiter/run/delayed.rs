@@ -1,13 +1,10 @@
 //! Delays a request before it queues or takes a concurrency slot, so that it holds no slot while it
 //! sleeps.
 //!
-//! A rule with `delay` slows requests down to its rate instead of denying them. The length of the
-//! delay is known only once the rule's token bucket has been charged, so such a request is decided
-//! twice. The first decision covers only its rules with `delay`. After the delay, the second covers
-//! the other rules. The first charge stays even if the second decision denies. spec: que-14
-//!
-//! Each attempt selects all rules into a batch, with one *check* for each. `put_delay_first` then
-//! removes the checks of the other decision, and `advance_stage` follows that decision.
+//! The length of the delay is known only once the rule's token bucket has been charged, so such a
+//! request is decided twice. The first decision covers only its rules with `delay`. After the
+//! delay, the second covers the other rules. The first charge stays even if the second decision
+//! denies. spec: que-14
 
 use std::time::Duration;
 

@@ -36,21 +36,21 @@ type Descriptors<'d> = Vec<&'d RateLimitDescriptor>;
 type Keys<'d> = BTreeMap<Key, Descriptors<'d>>;
 
 /// For each rule that reserves, the keys that a release names.
-pub(super) struct Named<'d>(BTreeMap<RuleIdx, Keys<'d>>);
+pub(super) struct NamedKeys<'d>(BTreeMap<RuleIdx, Keys<'d>>);
 
 /// The highest cost that any of the descriptors states.
 pub(super) fn highest_hits(descriptors: &[&RateLimitDescriptor]) -> Option<u64> {
     descriptors.iter().copied().filter_map(hits_of).max()
 }
 
-impl<'d> Named<'d> {
+impl<'d> NamedKeys<'d> {
     /// Groups the descriptors of one release by rule and key.
     pub(super) fn of(
         rules: &impl Rules,
         domain: &[u8],
         descriptors: &[&'d RateLimitDescriptor],
     ) -> Self {
-        let mut named = Named(BTreeMap::new());
+        let mut named = NamedKeys(BTreeMap::new());
         for descriptor in descriptors {
             let entries = attributes_of(descriptor);
             // A descriptor without attributes names no key. If the only descriptor states no hits,

@@ -80,7 +80,7 @@ pub(crate) fn start(
         Some(table) if exact.shares_slots => Some(InFlight::new(Arc::clone(table), None)),
         _ => None,
     };
-    owners.configure(driver.exact(), (exact.names.clone(), slots), exact.timeout);
+    owners.configure(driver.exact(), exact.names.clone(), slots, exact.timeout);
     let _entered = driver.event_loop().enter();
     let listener = UnixListener::from_std(listener.try_clone()?)?;
     let own_user = own_user()?;

@@ -1,8 +1,4 @@
-//! Joins the policies of a proxy's filters into the configuration of one cluster member.
-//!
-//! Several filters can share a member, and so one counter table and one gossip socket, while each
-//! brings its own policy. A policy has rules in named groups (*domains*), *flags* that operators
-//! switch at run time, and *derived attributes*, which it computes from a request's own values.
+//! Joins the policies of a proxy's filters, which share one counter table and one gossip socket.
 //!
 //! The policies come in order of precedence, and the first policy that has a domain or a flag
 //! defines it. Derived attributes are joined per domain, so that each domain reads its own policy's
