@@ -15,7 +15,7 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
-use gabion_discovery::kubernetes::{Place, Watched};
+use gabion_discovery::kubernetes::{Environment, Watched};
 use gabion_discovery::{KubernetesPeers, PeerDiscovery};
 use serde_json::json;
 
@@ -172,9 +172,10 @@ fn discover(server: &str, endpoints: u64, seconds: u64) -> Result<(u64, f64), St
         .map_err(|e| e.to_string())?;
     let before = resident_bytes()?;
     let path = config.display().to_string();
-    let place = Place::of(|name| (name == "KUBECONFIG").then(|| path.clone())).with_kubeconfig();
+    let environment =
+        Environment::of(|name| (name == "KUBECONFIG").then(|| path.clone())).with_kubeconfig();
     let bind: SocketAddr = ([127, 0, 0, 1], 7_946).into();
-    let source = KubernetesPeers::new(Watched::default(), place, bind, None);
+    let source = KubernetesPeers::new(Watched::default(), environment, bind, None);
     let (first, cpu) = runtime.block_on(async {
         let began = Instant::now();
         let mut peers = Box::new(source).peers();

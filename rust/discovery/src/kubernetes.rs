@@ -5,8 +5,8 @@
 //! gossip. API server failures never remove peers. The only requests are lists and watches of
 //! EndpointSlices.
 //!
-//! [`Place`] finds the API server and the credentials. Each namespace has a watch (`watch`), whose
-//! updates go into one cache (`cache`), from which the peer set is derived.
+//! [`Environment`] finds the API server and the credentials. Each namespace has a watch, whose
+//! updates go into one cache, from which the peer set is derived.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -21,9 +21,9 @@ use crate::{Directory, Health, PeerDiscovery, PeerSet, PeerStream, canonical};
 mod advice;
 mod cache;
 mod connection;
+mod environment;
 mod kubeconfig;
 mod names;
-mod place;
 mod pod;
 mod retry;
 mod slice;
@@ -31,8 +31,8 @@ mod tap;
 mod watch;
 
 use cache::{OwnAddresses, SliceCache};
+pub use environment::Environment;
 pub use names::{GossipPort, ServiceName, namespace};
-pub use place::Place;
 use retry::Jitter;
 use tap::WatchState;
 use watch::{Access, NamespaceWatch, Update};
@@ -130,16 +130,20 @@ pub struct KubernetesPeers {
 }
 
 impl KubernetesPeers {
-    /// Watches `watched` in the cluster that `place` describes. The member itself is recognized by
+    /// Watches `watched` in the cluster that `environment` describes. The member is recognized by
     /// `bind`, `self_addr` and the pod's addresses.
     pub fn new(
         watched: Watched,
-        place: Place,
+        environment: Environment,
         bind: SocketAddr,
         self_addr: Option<SocketAddr>,
     ) -> Self {
-        let own = OwnAddresses::new(canonical(bind), self_addr.map(canonical), place.pod_ips());
-        Self::with_access(watched, Access::At(Box::new(place)), own)
+        let own = OwnAddresses::new(
+            canonical(bind),
+            self_addr.map(canonical),
+            environment.pod_ips(),
+        );
+        Self::with_access(watched, Access::At(Box::new(environment)), own)
     }
 
     fn with_access(watched: Watched, access: Access, own: OwnAddresses) -> Self {

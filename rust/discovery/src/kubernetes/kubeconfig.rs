@@ -2,7 +2,7 @@
 //!
 //! The kubeconfig parser and its authentication plugins are larger than the rest of discovery. They
 //! are reached only through a function pointer, so the linker drops them from programs that never
-//! call `Place::with_kubeconfig`.
+//! call `Environment::with_kubeconfig`.
 
 use std::path::PathBuf;
 use std::time::Duration;

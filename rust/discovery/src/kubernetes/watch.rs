@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 use super::advice;
 use super::connection::Connection;
+use super::environment::Environment;
 use super::names::{GossipPort, ServiceName, within};
-use super::place::Place;
 use super::slice::{CachedSlice, SERVICE_LABEL, Slice};
 use super::tap::{Tap, WatchState};
 use crate::error::{DiscoveryError, ThrottledReporter, root_cause, sanitize};
@@ -26,7 +26,7 @@ use crate::limits::{KUBE_FAILURES_BEFORE_ANEW, KUBE_WATCH_S};
 #[derive(Clone)]
 pub(super) enum Access {
     /// As the environment specifies.
-    At(Box<Place>),
+    At(Box<Environment>),
     /// Through a client that a test made.
     #[cfg(test)]
     Through(Connection),
@@ -35,7 +35,7 @@ pub(super) enum Access {
 impl Access {
     async fn connect(&self) -> Result<Connection, DiscoveryError> {
         match self {
-            Access::At(place) => place.connect().await,
+            Access::At(environment) => environment.connect().await,
             #[cfg(test)]
             Access::Through(connection) => Ok(connection.clone()),
         }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use gabion_discovery::KubernetesPeers;
 use gabion_discovery::PeerAddress;
 #[cfg(feature = "kubernetes")]
-use gabion_discovery::kubernetes::{GossipPort, Place, ServiceName, Watched, namespace};
+use gabion_discovery::kubernetes::{Environment, GossipPort, ServiceName, Watched, namespace};
 #[cfg(feature = "kubernetes")]
 use gabion_rule::policy::values::parsed;
 use serde::{Deserialize, Deserializer};
@@ -82,7 +82,7 @@ impl Discovery {
             #[cfg(feature = "kubernetes")]
             other: self
                 .uses_kubernetes()
-                .then(|| Box::new(self.pods(place(), bind)) as _),
+                .then(|| Box::new(self.pods(environment(), bind)) as _),
             file: self.file,
             ..Peers::default()
         }
@@ -101,20 +101,20 @@ impl Discovery {
     }
 
     /// The source that finds the peers in Kubernetes, for a member that is bound to `bind`.
-    pub fn pods(&self, place: Place, bind: SocketAddr) -> KubernetesPeers {
+    pub fn pods(&self, environment: Environment, bind: SocketAddr) -> KubernetesPeers {
         let most = self.peers_max.unwrap_or(gabion_node::limits::MAX_PEERS);
-        KubernetesPeers::new(self.watched(), place, bind, self.self_addr).capacity(most)
+        KubernetesPeers::new(self.watched(), environment, bind, self.self_addr).capacity(most)
     }
 }
 
 /// What the environment says about the pod, and about how to reach the Kubernetes API.
 #[cfg(feature = "kubernetes")]
-fn place() -> Place {
-    let place = Place::here().with_kubeconfig();
-    for notice in place.notices() {
+fn environment() -> Environment {
+    let environment = Environment::here().with_kubeconfig();
+    for notice in environment.notices() {
         tracing::warn!(event = "config_warning", "{notice}");
     }
-    place
+    environment
 }
 
 fn peers<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<PeerAddress>, D::Error> {

@@ -100,7 +100,7 @@ pub struct Settings {
     /// The gossip protocol's intervals and capacities, once they are sized for the zones.
     pub tunables: gabion_node::Tunables,
     /// How to reach Kubernetes' API server. `finish` sets it only if that discovery will run.
-    pub(crate) kubernetes: Option<gabion_discovery::kubernetes::Place>,
+    pub(crate) kubernetes: Option<gabion_discovery::kubernetes::Environment>,
     /// Longest value that is counted, bytes.
     pub key_bytes_max: u64,
     /// Longest descriptors of one request, bytes.

@@ -60,9 +60,9 @@ impl Scratch {
     }
 }
 
-fn member(place: Place, watched: Watched) -> Member {
+fn member(environment: Environment, watched: Watched) -> Member {
     let bind = addr("127.0.0.1:7946");
-    Member::of(KubernetesPeers::new(watched, place, bind, None))
+    Member::of(KubernetesPeers::new(watched, environment, bind, None))
 }
 
 fn kubeconfig(server: SocketAddr, token: &Path) -> String {
@@ -78,9 +78,9 @@ contexts: [{{name: here, context: {{cluster: c, user: u, namespace: here}}}}]
     )
 }
 
-fn place(pairs: &[(&'static str, String)]) -> Place {
+fn environment(pairs: &[(&'static str, String)]) -> Environment {
     let pairs = pairs.to_vec();
-    Place::of(move |name| {
+    Environment::of(move |name| {
         let found = pairs.iter().find(|(own, _)| *own == name);
         found.map(|(_, value)| value.clone())
     })
@@ -95,8 +95,9 @@ async fn a_rotated_token_is_used_and_a_stale_one_is_reported() {
     let scratch = Scratch::new("token");
     let token = scratch.write("token", "first");
     let config = scratch.write("config", &kubeconfig(server, &token));
-    let place = place(&[("KUBECONFIG", config.display().to_string())]).with_kubeconfig();
-    let mut member = member(place, services(&["edge"]));
+    let environment =
+        environment(&[("KUBECONFIG", config.display().to_string())]).with_kubeconfig();
+    let mut member = member(environment, services(&["edge"]));
     member
         .quiet_until(|member| member.errors("unauthorized") >= 2)
         .await;
@@ -139,7 +140,7 @@ async fn a_pod_finds_its_peers_by_its_service_account() {
     scratch.write("token", "pod's");
     scratch.write("namespace", "shop\n");
     scratch.write("ca.crt", &cert.cert.pem());
-    let place = place(&[
+    let environment = environment(&[
         ("KUBERNETES_SERVICE_HOST", "127.0.0.1".to_owned()),
         ("KUBERNETES_SERVICE_PORT", server.port().to_string()),
         (
@@ -147,8 +148,8 @@ async fn a_pod_finds_its_peers_by_its_service_account() {
             scratch.0.path().display().to_string(),
         ),
     ]);
-    let again = place.clone();
-    let mut member = member(place, Watched::default());
+    let again = environment.clone();
+    let mut member = member(environment, Watched::default());
     assert_eq!(
         member.set().await,
         ["10.0.0.2:7946"],

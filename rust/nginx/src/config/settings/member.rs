@@ -9,7 +9,7 @@ use std::path::Path;
 
 use gabion::config::{ExactTimeout, SettingNames, overlay};
 use gabion::exact::Timeout;
-use gabion_discovery::kubernetes::Place;
+use gabion_discovery::kubernetes::Environment;
 use gabion_driver::StateFile;
 use gabion_observe::masking::Disclosure;
 use gabion_rule::policy::yaml::{Node, Pos, Value};
@@ -181,9 +181,9 @@ impl Settings {
             return Ok(());
         };
         if member.discovery.uses_kubernetes() {
-            let place = Place::here();
-            self.notices.extend_from_slice(place.notices());
-            self.kubernetes = Some(place);
+            let environment = Environment::here();
+            self.notices.extend_from_slice(environment.notices());
+            self.kubernetes = Some(environment);
         }
         self.notices.extend(member.missing_notices(bind, NAMES));
         Ok(())

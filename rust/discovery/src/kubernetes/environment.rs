@@ -26,7 +26,7 @@ struct ApiServer {
 
 /// The Kubernetes environment of this process: API server, credentials, namespace and pod IPs.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct Environment {
     /// The API server, in a pod.
     server: Option<ApiServer>,
     /// The directory of the service account, with its token, CA and namespace.
@@ -45,10 +45,10 @@ pub struct Place {
     notices: Vec<String>,
 }
 
-impl Place {
+impl Environment {
     /// Reads the environment of this process.
     pub fn here() -> Self {
-        Place::of(|name| std::env::var(name).ok())
+        Environment::of(|name| std::env::var(name).ok())
     }
 
     /// Reads the environment through `variable`.
@@ -82,7 +82,7 @@ impl Place {
         }
         let account = variable("KUBERNETES_SERVICE_ACCOUNT");
         let home = variable("HOME").map(PathBuf::from);
-        Place {
+        Environment {
             server: host
                 .zip(variable("KUBERNETES_SERVICE_PORT"))
                 .map(|(host, port)| ApiServer { host, port }),
@@ -193,45 +193,49 @@ fn no_cluster_message(with_kubeconfig: bool) -> String {
 mod tests {
     use super::*;
 
-    fn place(pairs: &[(&str, &str)]) -> Place {
+    fn environment(pairs: &[(&str, &str)]) -> Environment {
         let pairs: Vec<(String, String)> = pairs
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect();
         let found = move |name: &str| pairs.iter().find(|(key, _)| key == name).cloned();
-        Place::of(move |name| found(name).map(|(_, value)| value))
+        Environment::of(move |name| found(name).map(|(_, value)| value))
     }
 
     #[test]
     fn pod_ips_are_deduplicated_and_invalid_ones_reported() {
-        let place = place(&[
+        let environment = environment(&[
             ("POD_IP", "10.0.0.7"),
             ("POD_IPS", "10.0.0.7,fd00::7"),
             ("POD_NAMESPACE", "Prod!"),
         ]);
-        let ips: Vec<String> = place.pod_ips().iter().map(ToString::to_string).collect();
+        let ips: Vec<String> = environment
+            .pod_ips()
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         assert_eq!(ips, ["10.0.0.7", "fd00::7"]);
-        assert_eq!(place.namespace, None);
-        assert!(place.notices()[0].contains("POD_NAMESPACE"));
-        let odd = self::place(&[("POD_IP", "$(POD_IP)")]);
+        assert_eq!(environment.namespace, None);
+        assert!(environment.notices()[0].contains("POD_NAMESPACE"));
+        let odd = self::environment(&[("POD_IP", "$(POD_IP)")]);
         assert!(odd.pod_ips().is_empty());
         assert!(odd.notices()[0].contains("status.podIP"), "{odd:?}");
     }
 
     #[tokio::test]
     async fn without_a_cluster_the_message_says_what_to_set() {
-        let error = place(&[]).connect().await.err().unwrap().to_string();
+        let error = environment(&[]).connect().await.err().unwrap().to_string();
         assert!(
             error.contains("no KUBERNETES_SERVICE_HOST is set. Run in a pod or"),
             "{error}"
         );
-        let error = place(&[]).with_kubeconfig().connect().await;
+        let error = environment(&[]).with_kubeconfig().connect().await;
         let error = error.err().unwrap().to_string();
         assert!(error.contains("set KUBECONFIG"), "{error}");
-        let gone = place(&[("KUBECONFIG", "/nowhere/config")]).with_kubeconfig();
+        let gone = environment(&[("KUBECONFIG", "/nowhere/config")]).with_kubeconfig();
         let error = gone.connect().await.err().unwrap().to_string();
         assert!(error.contains("/nowhere/config"), "{error}");
-        let pod = place(&[
+        let pod = environment(&[
             ("KUBERNETES_SERVICE_HOST", "10.0.0.1"),
             ("KUBERNETES_SERVICE_PORT", "443"),
             ("KUBERNETES_SERVICE_ACCOUNT", "/nowhere"),
