@@ -214,13 +214,20 @@ impl Format {
     /// Decides about the first line of a text in which no line has all the expected names.
     fn classify(&self, candidate: &Candidate<'_>) -> Result<FirstLine, HeaderError> {
         // A setting that names a column requires a header. The error will say which name it lacks.
-        if self.column.is_some() || self.key_column.is_some() || self.has_a_name(candidate)? {
+        if self.column.is_some() || self.key_column.is_some() {
+            return Ok(FirstLine::NamedHeader);
+        }
+        let has_rows = candidate.sample.first().is_some();
+        // A title such as `Blocked addresses` can have one of the names among its words.
+        let is_title =
+            has_rows && candidate.separator == Separator::Blanks && !self.fits_rows(candidate);
+        if !is_title && self.has_a_name(candidate)? {
             return Ok(FirstLine::NamedHeader);
         }
         if !self.cannot_be_entry(&candidate.row) {
             return Ok(FirstLine::Entry);
         }
-        let is_header = if candidate.sample.first().is_some() {
+        let is_header = if has_rows {
             self.fits_rows(candidate)
         } else {
             // A server's answer such as `Access denied` must not pass for a table without rows.
@@ -230,7 +237,7 @@ impl Format {
         if is_header {
             return Ok(FirstLine::InferredHeader);
         }
-        if self.has_networks && candidate.sample.first().is_none() {
+        if self.has_networks && !has_rows {
             return Err(HeaderError {
                 line: candidate.line.number,
                 why: "it is not an address, and could be an error message; if it is the header of \
@@ -244,8 +251,11 @@ impl Format {
     /// Whether a line can be the header of the rows below it. A title cannot, and stays one bad row
     /// rather than spoiling every other row.
     fn fits_rows(&self, candidate: &Candidate<'_>) -> bool {
+        let is_key = |field: &[u8]| {
+            addresses::resembles_network(field) && !field.iter().any(|b| b",;".contains(b))
+        };
         candidate.sample.0.iter().any(|row| {
-            let has_key = !self.has_networks || row.iter().any(addresses::resembles_network);
+            let has_key = !self.has_networks || row.iter().any(is_key);
             has_key && row.len() >= candidate.row.filled()
         })
     }

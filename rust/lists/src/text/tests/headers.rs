@@ -89,7 +89,11 @@ fn a_mistyped_first_entry_is_an_error_and_no_header() {
 
 #[test]
 fn a_title_that_is_no_header_is_the_only_bad_row() {
-    for text in ["Our block list\n192.0.2.1\n", "Blocklist\n192.0.2.1,1\n"] {
+    for text in [
+        "Our block list\n192.0.2.1\n",
+        "Blocked addresses\n192.0.2.1\n",
+        "Blocklist\n192.0.2.1,1\n",
+    ] {
         assert_fault(text, &blocked(), ":1: it is not an address");
         assert_eq!(shown(&parsed(text, &blocked()).entries), "192.0.2.1=1");
     }
