@@ -4,8 +4,8 @@
 //! publishes the owners and each rule's state as JSON ([`json()`]). This module reads that back,
 //! and says whether a rule is exact at present and which member owns a key.
 //!
-//! A rule with `pace: paced`, or with a queue for its rate, asks owners too, and is described
-//! alike. The *driver* is the thread that runs gossip, and so knows the owners.
+//! A rule with a queue for its rate asks owners too, and is described alike. The *driver* is the
+//! thread that runs gossip, and so knows the owners.
 
 mod snapshot;
 

@@ -323,7 +323,7 @@ fn tables(tables: &[(Option<String>, TableStats)], page: &mut Page<'_, '_>) -> f
 ///
 /// A *claim* takes a row for a key. The *doorkeeper* lets a new key evict a row only on its second
 /// request. The *scrub* is the periodic scan of the table, and a *dirty mark* records that a row
-/// has changed. Under a paced rule, each member may spend only its *share* of the limit.
+/// has changed. Under `pace: strict`, each member may spend only its *share* of the limit.
 #[rustfmt::skip]
 pub(crate) fn table_counters(stats: &TableStats) -> [(&'static str, &'static str, u64); 15] {
     [
@@ -343,7 +343,7 @@ pub(crate) fn table_counters(stats: &TableStats) -> [(&'static str, &'static str
         ("bad_clock", "Charges with an implausible timestamp", stats.bad_clock),
         ("scrubbed", "Expired rows that were freed", stats.scrubbed),
         ("remarked", "Changed rows that the periodic scan had to mark for gossip", stats.remarked),
-        ("share_denials", "Denials because this member had used its share of a paced limit",
+        ("share_denials", "Denials because this member had used its share of a strict limit",
             stats.share_denials),
     ]
 }

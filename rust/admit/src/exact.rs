@@ -14,7 +14,7 @@
 //! A *slot* is the weight that a request in flight holds on a key. The protocol between members is
 //! in `docs/spec/exact.md`.
 //!
-//! Rules with a queue, a concurrency limit or `pace: paced` use the same values.
+//! Rules with a queue or a concurrency limit use the same values.
 
 use gabion_rule::Key;
 

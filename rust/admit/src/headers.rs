@@ -10,7 +10,7 @@
 //! RateLimit: "per-ip";r=41;t=30
 //! ```
 //!
-//! Under `pace: paced` or `strict`, each member of a cluster may use only a *share* of the limit. A
+//! Under `pace: strict`, each member of a cluster may use only a *share* of the limit. A
 //! denial by that share is marked, because the limit itself has not been reached.
 //!
 //! The remaining count never exceeds the limit, `Retry-After` is at least 1, and formatting does

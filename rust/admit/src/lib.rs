@@ -27,7 +27,7 @@ mod verdict;
 mod window;
 
 pub use gcra::{GcraPlan, Refusal};
-pub use pacing::{Crowd, Pacing};
+pub use pacing::Pacing;
 pub use plan::Plan;
 pub use verdict::{Outcome, Reading, Verdict, retry_after_seconds};
 pub use window::WindowPlan;

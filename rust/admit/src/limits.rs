@@ -1,10 +1,4 @@
 //! The crate's bounds and tunables. Names end in their unit.
-//!
-//! They serve three parts of the crate. A window counts hits in *buckets* of time, which are
-//! *closed* once they have ended, and a key's counts are one *row* of the counter table. A token
-//! bucket measures its debt in *ticks*, which are fractions of a hit, and its *depth* is its burst
-//! in ticks. A *replayed* token bucket is replicated as hits per *slot* of time. Finally,
-//! `pace: paced` gives each member a share of the remaining quota per *slice* of time.
 
 /// A window is divided into at most this many buckets, which bounds the length of a row.
 pub const BUCKETS_MAX: u64 = 64;
@@ -32,12 +26,6 @@ pub const TICK_SHIFT_MAX: u32 = 10;
 
 /// The finest tick is 2^-this nanoseconds.
 pub const TICK_FINEST_SHIFT: u32 = 2;
-
-/// Slices of `paced` are at least 2^this nanoseconds (2 ms).
-pub const SLICE_SHIFT_MIN: u8 = 21;
-
-/// Slices of `paced` are at most 2^this nanoseconds (1.07 s).
-pub const SLICE_SHIFT_MAX: u8 = 30;
 
 /// The second, in nanoseconds.
 pub const SECOND_NS: u64 = 1_000_000_000;

@@ -1,7 +1,7 @@
 //! The result of evaluating one counter: a [`Reading`] of its state, and a [`Verdict`] on the hits
 //! that a request asks for. Adapters turn these into status codes and response headers.
 //!
-//! Under `pace: paced` or `strict`, each member may use only a *share* of the limit, so a request
+//! Under `pace: strict`, each member may use only a *share* of the limit, so a request
 //! can be denied while the cluster still has quota.
 
 use crate::limits::SECOND_NS;
@@ -20,7 +20,7 @@ pub enum Outcome {
 pub struct Reading {
     /// The window's limit, or a token bucket's burst, in hits.
     pub limit: u32,
-    /// Hits of quota left; never more than `limit`. A `paced` member may admit fewer at once.
+    /// Hits of quota left; never more than `limit`.
     pub remaining: u32,
     /// Nanoseconds until the answer can change; 0 = now.
     pub reset_ns: u64,
@@ -93,13 +93,12 @@ impl Verdict {
     }
 
     /// Whether this is a *share denial*: the hits fit the limit, but not this member's share of it
-    /// under `pace: paced` or `strict`.
+    /// under `pace: strict`.
     ///
-    /// Such a denial shows `remaining` 0, and its wait lasts to the end of the short time slice for
-    /// which a share is given (`paced`), or of the window's current time bucket (`strict`). It is
-    /// counted in `share_denials` and marked in denial logs. A check of 0 hits is never denied by a
-    /// share, but shows `remaining` 0 if one hit would be. Under `strict`, `remaining` is always at
-    /// most the unused share.
+    /// Such a denial shows `remaining` 0, and its wait lasts to the end of the window's current
+    /// time bucket. It is counted in `share_denials` and marked in denial logs. A check of 0 hits
+    /// is never denied by a share, but shows `remaining` 0 if one hit would be. Under `strict`,
+    /// `remaining` is always at most the unused share.
     // defines: pace-8
     #[inline]
     pub fn is_on_share(&self) -> bool {

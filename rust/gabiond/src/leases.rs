@@ -143,7 +143,7 @@ fn refunds_unseen_hits(limiter: &Limiter, request: &RateLimitRequest) -> bool {
     let policy = &*limiter.policy();
     let descriptors = &request.descriptors;
     let counters = policy.ruleset().counters.as_ref();
-    let has_peers = counters.is_some_and(|table| table.crowd().members > 1);
+    let has_peers = counters.is_some_and(|table| table.members() > 1);
     let has_refund = descriptors.iter().any(|sent| sent.is_negative_hits);
     if !has_peers || !has_refund || descriptors.len() > DESCRIPTORS_MAX as usize {
         return false;

@@ -74,7 +74,6 @@ pub use incarnation::dated_incarnation;
 pub use limits::{Fanout, Tunables};
 pub use membership::address::canonical;
 pub use membership::allowlist::FormerPeer;
-pub use membership::standing::Standing;
 pub use node::Node;
 pub use node::crashes::LAPSES;
 pub use node::exports::{LOSS_MARK, STOPS, Source, SourceStanding};

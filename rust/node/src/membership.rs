@@ -40,9 +40,9 @@ mod flood;
 mod frames;
 pub(crate) mod link;
 mod links;
+mod ordinals;
 mod peers;
 mod relay;
-pub(crate) mod standing;
 mod status;
 
 use std::collections::{BTreeMap, VecDeque};

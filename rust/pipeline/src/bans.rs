@@ -174,7 +174,7 @@ impl Batch {
     }
 
     /// Counts each check that is over its limit as a strike, and adds the bans that result to
-    /// `banned`. A denial on this member's share of a paced limit, or by another rule, is no
+    /// `banned`. A denial on this member's share of a `strict` limit, or by another rule, is no
     /// strike.
     ///
     /// Under `pace: exact` one member, the key's *owner*, rules on each request. The verdicts here

@@ -60,11 +60,8 @@ impl Check {
             Mode::Enforce | Mode::DenyAll if self.is_passive() => Mode::DryRun,
             mode => mode,
         };
-        // A `paced` rule normally keeps each member to a share of the limit. That is not needed
-        // when the key's owner grants the quota (`is_exact`). The last argument of `new` is an
-        // unused tag.
-        let mut charge =
-            Charge::new(self.index, self.key, hits, mode, 0).ignoring_shares(self.is_exact);
+        // The last argument of `new` is an unused tag.
+        let mut charge = Charge::new(self.index, self.key, hits, mode, 0);
         charge.limit = self.limit;
         // A slot is counted in another table, and a `Read` check after the response. A dry run that
         // its queue would have turned away must add no debt.

@@ -260,7 +260,7 @@ impl Batch {
         denials.any(|found| !self.awaits_quota(found))
     }
 
-    /// Makes the next decision follow the owners' rulings, and ignore the shares of `paced`.
+    /// Makes the next decision follow the owners' rulings.
     pub fn apply(&mut self, names: Names<'_>, rulings: &[(Claim, Ruling)]) {
         self.rulings.clear();
         for (position, check) in self.checks.iter_mut().enumerate() {

@@ -167,7 +167,6 @@ pub struct Check {
     /// Set if its rule has `notify`, which raises an event when a key reaches a share of its limit.
     pub notifies: bool,
     /// Set by [`Batch::apply`] if one member, the key's *owner*, grants the quota to all others.
-    /// The per-member shares of `pace: paced` then do not apply.
     is_exact: bool,
     /// Set if it waits in a queue for its slot. The life cycle takes that slot before the decision,
     /// so the decision neither takes one nor denies.

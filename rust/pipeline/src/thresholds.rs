@@ -79,7 +79,7 @@ impl Level {
             return None;
         }
         let reading = finding.charge.verdict.reading;
-        // Under `pace: paced` or `strict`, a member may spend only its share of the limit. It can
+        // Under `pace: strict`, a member may spend only its share of the limit. It can
         // deny on that share, which does not exhaust the key. A queue's denial has the same kind of
         // reading, but does mean that the quota is used up.
         let is_on_share = reading.is_share_used_up() && !check.is_queued;

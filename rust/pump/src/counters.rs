@@ -20,8 +20,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use gabion_admit::Verdict;
 use gabion_admit::period::Priority;
-use gabion_admit::{Crowd, Verdict};
 use gabion_rule::{CounterIdentity, Key, RuleIdx};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::{Announced, DirtyRow, Forget, Level, Loss, Mem, Publish, Renewal, Table};
@@ -116,7 +116,7 @@ pub trait Counters {
     }
 
     /// The verdict on (hits, limit) without charging them, and by the whole limit, even where
-    /// `pace: paced` gives each member only a share of it.
+    /// `pace: strict` gives each member only a share of it.
     fn peek(&self, _rule: RuleIdx, _key: Key, _ask: (u32, u32), _now_ns: u64) -> Option<Verdict> {
         None
     }
@@ -211,9 +211,8 @@ pub trait Counters {
     /// Records that this member has been running since `now_ns` at the latest.
     fn mark_started(&self, _now_ns: u64) {}
 
-    /// Records the number of members, this member's rank among them and the replication lag. Under
-    /// `pace: paced`, those decide this member's share of a limit.
-    fn set_crowd(&self, crowd: Crowd);
+    /// Records the number of live members, which requests cannot ask the node for.
+    fn set_members(&self, members: u64);
 
     /// Marks the hits before `now_ns` as unknown, for example after a clock step. A rule with
     /// `pace: strict` then waits for a new window.
@@ -371,8 +370,8 @@ impl<M: Mem> Counters for Table<M> {
         Table::mark_started(self, now_ns);
     }
 
-    fn set_crowd(&self, crowd: Crowd) {
-        Table::set_crowd(self, crowd);
+    fn set_members(&self, members: u64) {
+        Table::set_members(self, members);
     }
 
     fn forget_before(&self, now_ns: u64) {

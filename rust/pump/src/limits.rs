@@ -44,9 +44,8 @@ pub const EARLY_MAX: usize = 65_536;
 /// (the *driver*). Further ones stay in the node.
 pub const HANDED_ON_MAX: usize = 256;
 
-/// How often the membership is written to the table, where `pace: paced` reads it to find this
-/// member's share of a limit.
-pub const CROWD_EVERY_NS: u64 = 50_000_000;
+/// How often the number of members is written to the table.
+pub const MEMBERS_EVERY_NS: u64 = 50_000_000;
 
 /// If cluster time moves against monotonic time by more than this between two turns, it was
 /// stepped, and rules with `pace: strict` wait for a new window, since they cannot tell what they

@@ -250,7 +250,7 @@ pub struct Pump {
     members: Option<u64>,
     scrub: Scrub,
     /// Writes the membership into the table, for the rules under which each member spends only its
-    /// share of the limit (`pace: paced`).
+    /// share of the limit (`pace: strict`).
     shares: Shares,
     stats: PumpStats,
 }
@@ -283,7 +283,7 @@ impl Pump {
             members: None,
             scrub: Scrub::new(scrub_period_ns(rules, &tunables)),
             stats: PumpStats::default(),
-            shares: Shares::new(tunables.pause_idle_max_ns),
+            shares: Shares::default(),
             tunables,
         }
     }

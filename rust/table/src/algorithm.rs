@@ -17,8 +17,6 @@
 //!   empty.
 //! - *Local* counts are this member's hits, and *remote totals* are the sums over the other
 //!   members. The *driver* is the thread that replicates them.
-//! - Under `paced` and `strict`, a member admits only its *share* of the limit. A `strict` share is
-//!   fixed. A `paced` share is a part of the remaining quota for each short *slice* of time.
 
 use crate::Table;
 use crate::carry::OldRow;
@@ -37,7 +35,7 @@ use crate::word::{
 };
 use crate::worth::Worth;
 use gabion_admit::period::{Periods, Priority};
-use gabion_admit::{GcraPlan, Pacing, Plan, Verdict};
+use gabion_admit::{GcraPlan, Plan, Verdict};
 use gabion_rule::RuleIdx;
 
 /// The result of adjusting one row to a backward clock step.
@@ -68,10 +66,10 @@ fn row_shape(plan: &Plan) -> RowShape {
         // describes.
         Plan::Gcra(_) => (2, 3),
     };
-    // One more word holds a `paced` row's count at the start of its slice. If a window counts in
-    // units of several hits, that word holds the hits that do not make a whole unit yet.
+    // If a window counts in units of several hits, one more word holds the hits that do not make a
+    // whole unit yet.
     let has_units = plan.as_window().is_some_and(|w| w.unit() > 1);
-    let last = usize::from(plan.pacing() == Pacing::Paced || has_units);
+    let last = usize::from(has_units);
     RowShape {
         ring,
         remote,
@@ -129,7 +127,6 @@ impl Sub {
                 _ => None,
             },
             shares: spec.plan.pacing().shares(),
-            slice_at: (spec.plan.pacing() == Pacing::Paced).then_some(RING + ring + remote),
             large: false,
             sets: 1,
             first_set: 0,
@@ -355,7 +352,7 @@ impl<M: Mem> Table<M> {
                 self.rewind_level(sub, plan, spot, by_ns, now_ns);
                 Rewound::Done
             }
-            // A `paced` or `strict` row must keep its local count, which is what limits its share.
+            // A `strict` row must keep its local count, which is what limits its share.
             Plan::Window(w) if !sub.shares => {
                 // A row whose head is now in the future is freed, and the driver rebuilds it.
                 let (now_epoch, _) = w.split(now_ns);

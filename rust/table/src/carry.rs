@@ -315,7 +315,7 @@ impl<M: Mem> OldRow<M> {
         if slot_settings(successor) != slot_settings(sub) {
             return None;
         }
-        // The new row can have one more word, as when its rule has become `paced`.
+        // The new row can have one more word, as when its rule now counts in units.
         if i >= sub.words {
             return None;
         }

@@ -59,7 +59,7 @@ pub(crate) struct RowOp {
 }
 
 impl RowOp {
-    /// An operation that the shares of `paced` and `strict` apply to.
+    /// An operation that the shares of `strict` apply to.
     pub(crate) fn of(hits: u32, limit: Option<u32>, act: Act) -> RowOp {
         RowOp {
             hits,
@@ -70,7 +70,7 @@ impl RowOp {
     }
 }
 
-/// A further check on hits that fit in the window. Rules with `pace: paced` or `strict` use it to
+/// A further check on hits that fit in the window. Rules with `pace: strict` use it to
 /// keep this member within its share.
 pub(crate) trait Gate<M: Mem> {
     /// The nanoseconds that `hits`, at least 1, must wait; `None` to admit them.

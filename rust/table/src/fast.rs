@@ -3,7 +3,7 @@
 //! without the rare cases. Anything else falls back to the general path, with nothing charged.
 //!
 //! `decide` tries these paths first. A window's *epoch* is its current time bucket. Windows that
-//! divide their limit among the members (`paced` and `strict`) always take the general path.
+//! divide their limit among the members (`strict`) always take the general path.
 //!
 //! A [`Sub`] describes the rows of one rule. A [`Spot`] is a row with its *head* as last read: the
 //! word that holds the row's generation, and a window's epoch and local count or a token bucket's

@@ -59,7 +59,7 @@ pub(crate) const AT_DRAIN: usize = 8;
 pub(crate) const AT_SWEEP: usize = 9;
 /// The cluster time from which the counters are complete, in ns; 0 until it is set. spec: pace-7
 pub(crate) const AT_COMPLETE_SINCE: usize = 10;
-/// The number of live members and this member's rank, as a [`gabion_admit::Crowd`]. spec: pace-3
+/// The number of live members.
 pub(crate) const AT_MEMBERSHIP: usize = 11;
 /// The incarnation (the identity under which this member replicates) that replaced the configured
 /// one; 0 for none. spec: rep-25
@@ -168,11 +168,8 @@ pub(crate) struct Sub {
     pub(crate) format: HeadFormat,
     /// The plan, if `fast.rs` can decide it as a fixed window: not with shares or calendar months.
     pub(crate) fast: Option<WindowPlan>,
-    /// Whether each member may admit only a *share* of the limit, as under `paced` and `strict`.
+    /// Whether each member may admit only a *share* of the limit, as under `strict`.
     pub(crate) shares: bool,
-    /// A `paced` rule has a share for each short *slice* of time. This is the word that holds the
-    /// row's count at the start of the slice.
-    pub(crate) slice_at: Option<usize>,
     /// The pool exceeds the CPU caches, so tag lines are prefetched.
     pub(crate) large: bool,
     /// Its keys hash to this many sets, `lines` apart, from `first_set` on.

@@ -33,8 +33,8 @@ pub const FIRST_SET_FILL_WAYS: usize = 12;
 /// The same for capped rules, and where rows differ in length: both need evenly filled sets.
 pub(crate) const FIRST_SET_FILL_WAYS_MIXED: usize = 3;
 
-/// Lines of the longest row: that of a window with 64 closed buckets and `pace: paced`, which needs
-/// one more word.
+/// Lines of the longest row: that of a window with 64 closed buckets that counts in units, and so
+/// needs one more word.
 pub(crate) const ROW_LINES_MAX: usize = 20;
 
 /// A rule with a cardinality uses one set for every this many rows: few enough to leave the sets

@@ -102,7 +102,7 @@ impl<M: Mem> Table<M> {
     }
 
     /// The verdict on (hits, limit) after refunds, without charging. The part of the limit that a
-    /// `paced` rule allots to this member is not checked. `None` if the hits would be admitted
+    /// `strict` rule allots to this member is not checked. `None` if the hits would be admitted
     /// uncounted, as under a broken clock.
     pub fn net_verdict(
         &self,
@@ -133,7 +133,7 @@ impl<M: Mem> Table<M> {
     }
 
     /// Refunds up to `hits` of a key's usage under `limit`, and returns how many. A rule whose
-    /// limit members divide into shares (`paced` or `strict`) refunds none.
+    /// limit members divide into shares (`strict`) refunds none.
     pub fn refund(&self, rule: RuleIdx, key: Key, (hits, limit): (u32, u32), now_ns: u64) -> u32 {
         let Some(sub) = self.sub(rule).filter(|sub| !sub.shares) else {
             return 0;

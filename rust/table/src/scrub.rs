@@ -76,9 +76,9 @@ impl<M: Mem> Table<M> {
     /// ms, and meanwhile makes no *checkpoints*, the replicated records of a token bucket's debt.
     ///
     /// A token bucket, whose debt the driver computes from the times of all members' hits, moves
-    /// back with the clock. A window whose head is now in the future is freed, unless it is `paced`
-    /// or `strict`, which must keep their local counts. `f` is called for each of these, so that
-    /// the caller replays or rebuilds the key from the replicated counts. The step thus creates no
+    /// back with the clock. A window whose head is now in the future is freed, unless it is
+    /// `strict`, and so must keep its local count. `f` is called for each of these, so that the
+    /// caller replays or rebuilds the key from the replicated counts. The step thus creates no
     /// debt, and later hits count in the same epoch as on other members.
     // defines: pmp-14
     pub fn rewind(

@@ -1,16 +1,13 @@
-//! Enforces a member's share of a window's limit, for `pace=paced` and `pace=strict`. The
-//! arithmetic is in `gabion_admit`.
+//! Enforces a member's share of a window's limit, for `pace: strict`. The arithmetic is in
+//! `gabion_admit`.
 //!
 //! Members decide locally and learn of each other's hits late, so together they can exceed a limit.
 //! Shares bound that excess, by letting each member admit only its part.
 //!
 //! A share is a further check, or [`Gate`], on hits that fit the limit. Under `strict`, a member's
-//! local hits in the window must stay within a fixed part of the limit. Under `paced`, its hits in
-//! each short time *slice* must stay within a part of the remaining quota, so a paced row also
-//! stores its count at the start of the current slice.
+//! local hits in the window must stay within a fixed part of the limit.
 //!
-//! Two header words support this: the membership, which the *driver* (the gossip thread) writes,
-//! and the time from which the counters are complete.
+//! A header word has the time from which the counters are complete.
 //!
 //! A `Sub` describes the rows of one rule, and a `Spot` is a row with its *head* word as last read.
 //! A `View` is what was read from the row: `current` is the local count of the current bucket, and
@@ -24,8 +21,8 @@ use crate::limits::CLOCK_SLACK_NS;
 use crate::mem::Mem;
 use crate::row::{View, window_reading};
 use crate::stats::Stat;
-use crate::word::{EPOCH_MASK, HeadFormat, Spot, tagged, tagged_count, tagged_epoch, tagged_is_of};
-use gabion_admit::{Crowd, Pacing, Verdict, WindowPlan};
+use crate::word::{HeadFormat, Spot};
+use gabion_admit::{Pacing, Verdict, WindowPlan};
 
 /// The gate that enforces a share, for one decision.
 struct Shares<'t, M: Mem> {
@@ -41,7 +38,6 @@ impl<M: Mem> Gate<M> for Shares<'_, M> {
         match self.plan.pacing {
             // The default pace has no shares.
             Pacing::Fast => None,
-            Pacing::Paced => self.paced_wait_ns(spot, view, hits, act),
             Pacing::Strict { .. } => self.strict_wait_ns(spot, view, hits, act),
         }
     }
@@ -76,52 +72,6 @@ impl<M: Mem> Shares<'_, M> {
         }
         // The share is used up: wait until the current bucket ends, and at least 1 ns.
         Some(self.plan.bucket_ns - view.into_ns.min(self.plan.bucket_ns - 1))
-    }
-
-    /// The wait until the next time slice, if `hits` exceed this member's share of the current one.
-    /// spec: pace-2, pace-3, pace-4
-    fn paced_wait_ns(&self, spot: Spot, view: &View, hits: u32, act: Act) -> Option<u64> {
-        let crowd = Crowd::from_word(self.table.mem.load(AT_MEMBERSHIP));
-        // A `Crowd` is the membership. A member that is alone may use the whole limit.
-        if crowd.members <= 1 {
-            return None;
-        }
-        let slice = crowd.slice(self.now_ns);
-        let began = self.count_at_slice_start(spot, view, slice, act);
-        let taken = view.current.saturating_sub(began);
-        let left = u64::from(self.plan.limit).saturating_sub(view.used);
-        let admits = crowd.admits(taken, left, hits, slice);
-        (!admits).then(|| crowd.slice_rest_ns(self.now_ns))
-    }
-
-    /// The bucket's local count when this slice began. The slice's first charge records it.
-    ///
-    /// The word at `slice_at` holds that count, tagged with the slice's number in place of an
-    /// epoch, and with the row's generation, which tells it from a word that an earlier key left in
-    /// the row.
-    fn count_at_slice_start(&self, spot: Spot, view: &View, slice: u64, act: Act) -> u64 {
-        let Some(offset) = self.sub.slice_at else {
-            return 0;
-        };
-        let at = self.sub.row(spot.slot) + self.sub.offset(offset);
-        let generation = self.fmt.generation(spot.head);
-        let old = self.table.mem.load(at);
-        let of_slice = tagged_is_of(old, generation) && tagged_epoch(old) == slice & EPOCH_MASK;
-        if of_slice {
-            let began = u64::from(tagged_count(old));
-            // A lower count shows that a new bucket began during the slice, from 0.
-            return if began > view.current { 0 } else { began };
-        }
-        if matches!(act, Act::Enforce | Act::Saturate) {
-            let count = u32::try_from(view.current).unwrap_or(u32::MAX);
-            // If the CAS fails, another worker recorded it or the row was reused. Either the head
-            // has changed too, or the share is off by one. spec: adm-24
-            let _ = self
-                .table
-                .mem
-                .cas(at, old, tagged(generation, slice, count));
-        }
-        view.current
     }
 }
 
@@ -198,17 +148,16 @@ impl<M: Mem> Table<M> {
         Some(Verdict::denied(reading, wait_ns))
     }
 
-    /// Records the membership for `paced` rules. Only the table's driver may call this.
-    pub fn set_crowd(&self, crowd: Crowd) {
-        let word = crowd.to_word();
-        if self.mem.load(AT_MEMBERSHIP) != word {
-            self.mem.swap(AT_MEMBERSHIP, word);
+    /// Records the number of live members. Only the table's driver may call this.
+    pub fn set_members(&self, members: u64) {
+        if self.members() != members {
+            self.mem.swap(AT_MEMBERSHIP, members);
         }
     }
 
-    /// The membership that was last recorded.
-    pub fn crowd(&self) -> Crowd {
-        Crowd::from_word(self.mem.load(AT_MEMBERSHIP))
+    /// The number of live members, including this member; 0 without gossip.
+    pub fn members(&self) -> u64 {
+        self.mem.load(AT_MEMBERSHIP)
     }
 
     /// Marks the hits before `now_ns` as unknown, for example after a clock step. `strict` rules

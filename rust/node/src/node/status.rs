@@ -18,9 +18,7 @@ use crate::bound::{Bounds, Estimate};
 use crate::limits::{WARM_CATCH_UP_NS, WARM_CONNECT_NS};
 use crate::membership::Membership;
 use crate::membership::link::Link;
-use crate::membership::standing::Standing;
 use crate::node::Node;
-use crate::replication::Replication;
 use crate::replication::catch_up::Progress;
 use crate::stats::NodeStats;
 
@@ -44,12 +42,6 @@ impl Node {
     /// this member *forwards*, which is to spread counts through random peers. spec: pace-6
     pub fn set_place(&mut self, place: Option<u32>) {
         self.membership.set_place(place);
-    }
-
-    /// This member's rank among the live members. Scans every link.
-    pub fn standing(&self) -> Standing {
-        let floor_ns = Replication::floor_ns(&self.forwarding, &self.cx);
-        self.membership.standing(floor_ns, &self.cx)
     }
 
     /// Sets the fingerprint of the secret that counter keys are hashed with; 0 means unknown.

@@ -15,8 +15,8 @@ use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
+use gabion_admit::Verdict;
 use gabion_admit::period::Priority;
-use gabion_admit::{Crowd, Verdict};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::{Announced, DirtyRow, Forget, Level, Loss, Mem, Publish, Renewal, Table};
@@ -250,9 +250,9 @@ impl<M: Mem> Counters for Joined<M> {
         }
     }
 
-    fn set_crowd(&self, crowd: Crowd) {
+    fn set_members(&self, members: u64) {
         for part in &self.parts {
-            part.table.set_crowd(crowd);
+            part.table.set_members(members);
         }
     }
 

@@ -112,7 +112,7 @@ impl Pump {
         self.set_priorities(node);
         self.rewind.resize(self.scrub.rows_total);
         // A new `Shares` writes the membership into the new table at its first turn.
-        self.shares = Shares::new(self.tunables.pause_idle_max_ns);
+        self.shares = Shares::default();
         // The table records the last rebuild for a reset, and any change of the member's identity.
         // The new table copied both when it was made, but turns since then may have changed them.
         // An incarnation of 0 means that the identity has never changed.

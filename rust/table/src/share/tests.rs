@@ -1,4 +1,4 @@
-//! Tests `paced` and `strict` shares on real memory.
+//! Tests `strict` shares on real memory.
 
 use super::*;
 use crate::tests::{S, T0, admits, key, one, window};
@@ -113,55 +113,4 @@ fn a_clock_that_is_set_back_far_forgets_and_a_successor_does_not() {
     );
     t.forget_before(before + 11 * S);
     assert_eq!(admits(&t, 0, 7, 20, before + 19 * S), 0);
-}
-
-#[test]
-fn paced_is_fast_when_alone_and_takes_parts_when_not() {
-    let t = table(shared(1_000, 1, Sliding::Live, Pacing::Paced));
-    assert_eq!(
-        admits(&t, 0, 1, 1_500, T0),
-        1_000,
-        "nobody said that there is somebody"
-    );
-    t.set_crowd(Crowd::new(16, 3, 10_000_000));
-    let slice = 1u64 << t.crowd().slice_shift;
-    let start = T0.next_multiple_of(slice) + 10 * S;
-    let start = start.next_multiple_of(slice * 32);
-    let mut left = 1_000;
-    for n in 1..6 {
-        // An odd slice is nobody's turn.
-        let admitted = admits(&t, 0, 2, 1_000, start + (2 * n + 1) * slice);
-        assert_eq!(admitted, left / 32, "slice {n}");
-        left -= admitted;
-    }
-    let last = one(&t, 0, 2, 1, start + 11 * slice).verdict;
-    assert!(last.is_on_share() && last.retry_after_ns <= slice);
-    assert_eq!(
-        (last.reading.remaining, last.reading.used),
-        (0, u64::from(1_000 - left))
-    );
-    // The last of the quota goes to the member whose turn it is.
-    let epoch = (start + 20 * slice) / (10 * S);
-    t.publish_remote(0, key(2), epoch, u64::from(left) - 9, start + 20 * slice);
-    let mine = start + 6 * slice + 32 * slice;
-    assert_eq!(admits(&t, 0, 2, 20, mine + slice), 0);
-    assert_eq!(admits(&t, 0, 2, 20, mine + 2 * slice), 0);
-    assert_eq!(admits(&t, 0, 2, 20, mine), 9);
-}
-
-#[test]
-fn a_paced_row_starts_with_no_memory_of_the_key_before() {
-    let spec = shared(100, 1, Sliding::Live, Pacing::Paced);
-    let geometry = crate::Geometry { ways: 1, sets: 1 };
-    let words = Table::<crate::RawMem>::words_needed(std::slice::from_ref(&spec), geometry);
-    let mem = crate::RawMem::private(words * 8).unwrap();
-    let t = Table::format_with(mem, &[spec], geometry).unwrap();
-    t.set_crowd(Crowd::new(2, 0, 10_000_000));
-    let odd = (T0 >> 25 << 25) + (1 << 24) + 1;
-    for k in 0..3_000 {
-        // Each key takes the row of the previous one, until the short generation wraps.
-        let at = odd + k * 20 * S;
-        let odd = (at >> 25 << 25) + (1 << 24) + 1;
-        assert_eq!(admits(&t, 0, k, 60, odd), 25, "key {k}");
-    }
 }

@@ -8,7 +8,6 @@
 //! `catalog` calls this for each configured zone, and `retention` for each zone of removed rules. A
 //! `SubSpec` describes one rule's part of the table.
 
-use gabion_admit::Pacing;
 use gabion_rule::{CounterIdentity, KeyHasher, Rule, Tier, own_limits};
 use gabion_table::SubSpec;
 
@@ -31,12 +30,7 @@ pub(crate) fn memory_name(
     for sub in subs {
         text.extend(sub.identity.0);
         let shape = match sub.plan.as_window() {
-            // A paced window, whose limit the members divide among themselves, has an extra word in
-            // each row.
-            Some(window) if window.pacing == Pacing::Paced => {
-                format!("{}|paced", window.limit >= WIDE_LIMIT)
-            }
-            // A window that counts in units of several hits has an extra word too.
+            // A window that counts in units of several hits has an extra word in each row.
             Some(window) if window.unit() > 1 => format!("{}|units", window.limit >= WIDE_LIMIT),
             Some(window) => format!("{}", window.limit >= WIDE_LIMIT),
             // A token bucket's whole plan counts, including its rate and burst.

@@ -11,10 +11,10 @@
 //! # Waiting for quota
 //!
 //! A window or a token bucket with a queue is *exact*, which means that the owner grants every
-//! request. It excludes the options `delay`, `overdraft`, `paced`, `strict` and nginx's `local`.
-//! Each request joins its line, and every waiter asks. The owner keeps an ask that does not fit,
-//! replies with an estimate of its wait, and grants it when it fits. A cost above the limit, a ban
-//! and a limit of 0 are denied at once, since waiting would not help.
+//! request. It excludes the options `delay`, `overdraft`, `strict` and nginx's `local`. Each
+//! request joins its line, and every waiter asks. The owner keeps an ask that does not fit, replies
+//! with an estimate of its wait, and grants it when it fits. A cost above the limit, a ban and a
+//! limit of 0 are denied at once, since waiting would not help.
 //!
 //! A member uses a grant only once its own counter agrees, so that a clock which is behind charges
 //! no window that is used up. If the decision lacks the quota all the same, the request rejoins,
