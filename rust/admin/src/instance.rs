@@ -12,7 +12,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use gabion_driver::StateStatus;
+use gabion_driver::{GossipStatus, StateStatus};
 use gabion_node::RuleBound;
 use gabion_observe::events::Events;
 pub use gabion_observe::overrides::OVERRIDE_DOMAIN;
@@ -65,6 +65,14 @@ pub trait Instance {
 
     /// The state that is not specific to one rule.
     fn summary(&self) -> Summary;
+    /// The `gossip` object of the status page. nginx adds fields of its own.
+    fn gossip_json(&self, gossip: &GossipStatus) -> Value {
+        if gossip.is_configured {
+            serde_json::json!(gossip)
+        } else {
+            Value::Null
+        }
+    }
 
     /// Samples of its decisions, if it takes any.
     fn samples(&self) -> Option<&Samples> {
@@ -126,9 +134,8 @@ pub struct Summary {
     pub tables: Vec<(Option<String>, TableStats)>,
     /// Statistics of the state file; all zeros without one.
     pub state_file: StateStatus,
-    /// [`gabion_driver::DriverSnapshot::json`], which can come from another process; null without
-    /// gossip.
-    pub gossip: Value,
+    /// The status of gossip; the default without gossip.
+    pub gossip: GossipStatus,
 }
 
 /// A member's lifecycle phase.

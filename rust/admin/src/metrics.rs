@@ -17,7 +17,6 @@ mod values;
 
 use std::fmt;
 
-use gabion_driver::GossipStatus;
 use gabion_observe::sampling::{BOUNDS_NS, Samples};
 use gabion_pipeline::stats::Cause;
 use gabion_table::TableStats;
@@ -80,7 +79,7 @@ impl Scrape {
         let rows = summary.tables.iter().map(|(_, stats)| stats.rows).sum();
         // A *slot* is what a request in flight holds under a concurrency limit or a reservation.
         let slots = instance.slots();
-        let status = GossipStatus::read(&summary.gossip);
+        let status = summary.gossip.clone();
         let exact = ExactReport::of(instance);
         let series = rules::gather(
             instance,

@@ -104,7 +104,7 @@ pub(crate) fn snapshot_for(
         "overrides": (!instance.overrides().is_empty()).then(|| overrides.collect::<Value>()),
         "table": tables(summary.tables.iter().map(|(_, stats)| stats)),
         "lookups": lookups::json(instance.rules(), &summary.gossip),
-        "gossip": summary.gossip,
+        "gossip": instance.gossip_json(&summary.gossip),
         "exact": instance.exact(),
         "slots": instance.slots().map(|slots| slots.json()),
     });

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use gabion_driver::{Gap, GossipStatus, Reporter};
+use gabion_driver::{Gap, Reporter};
 pub use gabion_driver::{Responder, Survey};
 use gabion_observe::sampling::Samples;
 use gabion_observe::seal::seal;
@@ -74,7 +74,7 @@ pub fn reporter(
 
 /// Stands in for a survey that could not be taken, because gossip is busy or restarting.
 pub fn unanswered(instance: &impl Instance) -> Survey {
-    let peers = GossipStatus::read(&instance.summary().gossip).peers;
+    let peers = instance.summary().gossip.peers;
     let peers = peers.iter().filter_map(|peer| peer.address.parse().ok());
     let gaps = Vec::from_iter(peers.map(|addr| (addr, Gap::NoAnswer)));
     Survey {

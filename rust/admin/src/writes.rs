@@ -44,7 +44,7 @@ mod decree;
 mod key;
 mod reset;
 
-use gabion_driver::{DriverHandle, GossipStatus, OrderError};
+use gabion_driver::{DriverHandle, OrderError};
 use gabion_rule::Share;
 use gabion_rule::manual::Kind;
 use gabion_support::prose::listed;
@@ -122,7 +122,7 @@ async fn set_flag(
     let summary = admin.summary();
     let reach = controller.set_flag(&summary.flags, name, share).await?;
     let mut message = format!("flag {name} is {value} {}", reach_text(reach));
-    if let Some(peers) = listed(GossipStatus::read(&summary.gossip).peers_ignoring_exemptions()) {
+    if let Some(peers) = listed(summary.gossip.peers_ignoring_exemptions()) {
         message += &format!("; but a member of an earlier release ignores that: {peers}");
     }
     Ok(Response::reply(FlagChange {

@@ -23,7 +23,6 @@ use gabion_rule::attributes::Attributes;
 use gabion_rule::{CounterIdentity, Key, KeyHasher, RuleIdx, Share};
 use gabion_table::SubSpec;
 use gabion_wire::Question;
-use serde_json::json;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
 
@@ -43,6 +42,7 @@ use crate::shared::Shared;
 use crate::socket::{Binder, UdpBinder};
 use crate::state::{self, Persistence};
 use crate::stats::{DriverSnapshot, DriverStats};
+use crate::status::GossipStatus;
 use crate::survey::{Caller, Reporter, Responder, Survey};
 use crate::turn::{Loop, LoopState};
 use crate::wake::HitWaker;
@@ -314,13 +314,14 @@ impl DriverHandle {
         self.poll_snapshot();
     }
 
-    /// Adds the lookup differences, the state of exports and the largest limits to the JSON of a
-    /// [`DriverSnapshot`], which has no fields for them.
-    pub fn complete_status(&self, status: &mut serde_json::Value) {
+    /// Adds what a [`DriverSnapshot`] lacks to its status: the lookup differences, the state of
+    /// exports, the largest limits and the problem.
+    pub fn complete_status(&self, status: &mut GossipStatus) {
         let shared = &self.shared;
-        status["lookup_differences"] = json!(**shared.lookup_differences.load());
-        status["exports"] = json!(shared.exports.load().as_deref());
-        status["largest_limits"] = json!(shared.largest_limits.load().as_deref());
+        status.lookup_differences = shared.lookup_differences.load().to_vec();
+        status.exports = shared.exports.load().as_deref().cloned();
+        status.largest_limits = shared.largest_limits.load().as_deref().cloned();
+        status.problem = self.problem();
     }
 
     /// Whether it has been told to stop, and so may not read the table again.

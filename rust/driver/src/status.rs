@@ -4,11 +4,10 @@
 //! machine, and its *pump* moves counts between the node and the counter table. A *lookup* is a
 //! list from a file or a URL, such as customers and their plans.
 //!
-//! The status travels as JSON, because the public API has it as a `Value`, and because in nginx one
-//! worker runs gossip and posts its status for the others. The driver writes these structs and
-//! every reader reads them, so a misspelt field does not compile.
+//! Readers get these structs. Only nginx passes them as JSON, because one worker runs gossip and
+//! posts its status for the others.
 //!
-//! During an upgrade the writer can be of an earlier release, so a missing field takes its default
+//! The command line can read the status of another release, so a missing field takes its default
 //! and an unknown field is ignored. Ids and digests are 16 hexadecimal digits, since JSON numbers
 //! would round them. `docs/reference/status.md` describes the fields for users.
 //!
@@ -26,7 +25,7 @@ use serde_json::{Value, json};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct GossipStatus {
-    /// False if the JSON is null, which means that gossip is not configured.
+    /// Whether the member has gossip.
     #[serde(skip)]
     pub is_configured: bool,
     /// This member's node id.
@@ -78,19 +77,14 @@ pub struct GossipStatus {
     /// The counters of the loop and its socket.
     pub driver_counters: NamedCounts,
     /// The lookups that have differed at a peer for some time.
-    /// [`crate::DriverHandle::complete_status`] adds this and the next two fields.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    /// [`crate::DriverHandle::complete_status`] adds this and the next three fields.
     pub lookup_differences: Vec<LookupDifference>,
     /// `None` until the driver has published its first snapshot.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub exports: Option<ExportStatus>,
     /// The largest limit that any key has had, by the short identity of its rule. Only rules in
     /// which a key has had more than the rule's own limit are listed.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub largest_limits: Option<BTreeMap<String, u64>>,
-    /// What has kept limits from being shared, with its remedy. The host of the driver adds it from
-    /// [`crate::DriverHandle::problem`].
-    #[serde(skip_serializing_if = "Option::is_none")]
+    /// What has kept limits from being shared, with its remedy.
     pub problem: Option<String>,
     /// The age of the status, which nginx adds because another process has published it.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -98,7 +92,7 @@ pub struct GossipStatus {
 }
 
 impl GossipStatus {
-    /// Reads the `gossip` object. This copies the list of peers, so call it once for a page.
+    /// Reads a `gossip` object, which is null without gossip.
     pub fn read(json: &Value) -> Self {
         Self {
             is_configured: !json.is_null(),

@@ -45,8 +45,8 @@ impl DriverStats {
 }
 
 impl DriverSnapshot {
-    /// As JSON, with at most `peers_max` peers; `peers_left_off` counts the others.
-    pub fn json(&self, peers_max: usize) -> Value {
+    /// The status, with at most `peers_max` peers; `peers_left_off` counts the others.
+    pub fn status(&self, peers_max: usize) -> GossipStatus {
         let peers = self.peers.iter().take(peers_max);
         let omitted = self.peers.len().saturating_sub(peers_max) as u64;
         let fallback_for = self.stands_in_for.map(|addr| addr.to_string());
@@ -57,7 +57,8 @@ impl DriverSnapshot {
         });
         // Even the shortest status names one, so that a reader knows of the fault.
         let unlisted = self.unlisted_senders.iter().take(peers_max.max(1));
-        let status = GossipStatus {
+        GossipStatus {
+            is_configured: true,
             node: Some(hex(self.node)),
             incarnation: Some(hex(self.incarnation)),
             session: self.session,
@@ -83,9 +84,7 @@ impl DriverSnapshot {
             pump_counters: NamedCounts::new(self.pump_stats.named()),
             driver_counters: NamedCounts::new(self.stats.named()),
             ..GossipStatus::default()
-        };
-        // A `Value` has its keys sorted, which is the order that users see.
-        json!(status)
+        }
     }
 
     /// The bounds of the first `rules_max` rules as compact arrays. [`unpacked`] decodes one.

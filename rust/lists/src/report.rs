@@ -67,8 +67,8 @@ pub fn statuses(rules: &RuleTable, gossip: &GossipStatus) -> Vec<LookupStatus> {
 
 /// [`statuses`] as the `lookups` array of the status. `gossip` is the status's object of that name,
 /// which says which peers have other copies.
-pub fn json(rules: &RuleTable, gossip: &Value) -> Value {
-    json!(statuses(rules, &GossipStatus::read(gossip)))
+pub fn json(rules: &RuleTable, gossip: &GossipStatus) -> Value {
+    json!(statuses(rules, gossip))
 }
 
 /// A warning for each lookup that does not have the present version of its source.

@@ -158,8 +158,7 @@ impl Charge {
     }
 
     /// The same charge, without the check of this member's *share*, the part of the limit that a
-    /// `strict` rule lets it admit alone. It is for a request whose quota is granted instead by the
-    /// key's *owner*, the one member that decides for that key. spec: exa-1
+    /// `strict` rule lets it admit alone.
     #[inline(always)]
     pub fn ignoring_shares(self, ignores_shares: bool) -> Charge {
         Charge {

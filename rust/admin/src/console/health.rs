@@ -442,15 +442,15 @@ pub(super) fn findings(
 /// What this member reports to a peer whose console is open.
 pub(crate) fn own(instance: &impl Instance) -> Health {
     let summary = instance.summary();
-    let gossip = GossipStatus::read(&summary.gossip);
+    let gossip = &summary.gossip;
     let mut all = Findings::default();
-    all.of_own(instance, &summary, &gossip);
+    all.of_own(instance, &summary, gossip);
     // If this member cannot reach some peer, the asking member may still reach both. It would then
     // not notice the broken link by itself.
     all.warnings.extend(gossip.problem.clone());
     Health {
         errors: all.errors,
         warnings: all.warnings,
-        totals: totals::own(instance, &summary, &gossip),
+        totals: totals::own(instance, &summary, gossip),
     }
 }

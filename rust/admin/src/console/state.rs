@@ -7,7 +7,6 @@
 //! Before this runs, the adapter has asked the peers for their busiest keys and their health, and
 //! `Survey` has the answers. `Reader` says how much of each key the caller may see.
 
-use gabion_driver::GossipStatus;
 use gabion_observe::history::rule_id;
 use gabion_rule::RuleIdx;
 use serde_json::{Value, json};
@@ -100,12 +99,12 @@ pub(crate) fn page(
 ) -> Result<Response, Response> {
     let query = Query::parse(request, &["rule", "domain"], "only rule= and domain=")?;
     let summary = admin.summary();
-    let gossip = GossipStatus::read(&summary.gossip);
+    let gossip = &summary.gossip;
     let exact = ExactReport::of(admin);
     let selected = Vec::from_iter(select(admin, &query, true)?);
     let own_fields = json!({
         "samples_here": admin.samples().is_some_and(|all| all.keys.is_some()),
-        "other_rules": peers_with_other_rules(&gossip),
+        "other_rules": peers_with_other_rules(gossip),
     });
     let replies = Replies::of(admin, survey);
     let started_ns = admin.events().map(|events| events.history().started_ns());
@@ -127,8 +126,8 @@ pub(crate) fn page(
         "networks": networks,
         "version": env!("CARGO_PKG_VERSION"),
         "uptime_ms": summary.uptime.as_millis(),
-        "findings": health::findings(admin, &summary, &gossip, survey, &replies),
-        "events": health::totals::of_cluster(admin, &summary, &gossip, &replies),
+        "findings": health::findings(admin, &summary, gossip, survey, &replies),
+        "events": health::totals::of_cluster(admin, &summary, gossip, &replies),
         "flags": summary.flags.iter().map(status::flag).collect::<Value>(),
         "members": merged(coverage(survey), own_fields),
         "keys": lists::of(admin, &selected, survey, reader),

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_driver::{Gap, GossipStatus};
+use gabion_driver::Gap;
 use gabion_observe::timeline::{MEMBER, Range, Totals, add, id_of, now_s};
 use serde_json::{Value, json};
 
@@ -102,7 +102,7 @@ pub(crate) fn page(
         let totals = sums.get(&id_of(&rule.domain, &rule.name))?;
         Some(json!([rule.domain, rule.name, totals]))
     });
-    let gossip = GossipStatus::read(&admin.summary().gossip);
+    let gossip = admin.summary().gossip;
     let round_trips = gossip.peers.iter().map(|peer| (&peer.address, peer.rtt_ns));
     let departed = gossip.exports.and_then(|exports| exports.last_departure);
     let page = json!({

@@ -23,7 +23,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_driver::{Gap, GossipStatus};
+use gabion_driver::Gap;
 use gabion_observe::history::{DAY_S, Kind, PAUSE_S, Row};
 use gabion_observe::key_id::{id, id_in, id_text, unambiguous};
 use gabion_rule::network::Network;
@@ -450,7 +450,7 @@ fn gaps_of(member: &str, recalled: &Recalled, now_s: u64) -> Vec<PastGap> {
 
 /// The gap of the last member to have left the cluster, and taken its history with it.
 fn departure(admin: &impl Admin, now_s: u64) -> Option<PastGap> {
-    let exports = GossipStatus::read(&admin.summary().gossip).exports?;
+    let exports = admin.summary().gossip.exports?;
     let last = exports.last_departure?;
     (last.unix_s + DAY_S >= now_s).then(|| gap(&last.address, "departed", Some(last.unix_s)))
 }

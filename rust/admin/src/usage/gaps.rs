@@ -93,7 +93,7 @@ pub(super) struct Gaps {
 impl Gaps {
     pub(super) fn new(summary: Summary, period: Period, now_ns: u64) -> Gaps {
         Gaps {
-            gossip: GossipStatus::read(&summary.gossip),
+            gossip: summary.gossip.clone(),
             summary,
             period,
             now_ns,

@@ -6,7 +6,7 @@
 //! A *client* is an address or a network. To *lift* a ban or an exemption is to end it early, which
 //! is stored and replicated as a ban or an exemption of length 0. A `Manual` is the stored record.
 
-use gabion_driver::{GossipStatus, Lag};
+use gabion_driver::Lag;
 use gabion_node::Reach;
 use gabion_observe::events::{self, Event};
 use gabion_observe::masking::masked_message;
@@ -218,7 +218,7 @@ impl<'q> Decree<'q> {
 
 /// Adds the peers at which a command has no effect, or none yet. spec: ban-22
 fn name_exceptions(admin: &impl Admin, kind: Kind, noun: Noun, change: &mut ManualChange) {
-    let gossip = GossipStatus::read(&admin.summary().gossip);
+    let gossip = admin.summary().gossip;
     if kind == Kind::Exemption {
         change.earlier_release = gossip.peers_ignoring_exemptions().cloned().collect();
     }

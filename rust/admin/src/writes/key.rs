@@ -9,7 +9,6 @@
 //! `Decree` is the parsed command, and a *lifting* is one that ends a ban or an exemption. A
 //! *client* with a ban of its own is an address or a network.
 
-use gabion_driver::GossipStatus;
 use gabion_node::Reach;
 use gabion_observe::seal::seal;
 use gabion_rule::lists::list_of;
@@ -258,7 +257,7 @@ pub(crate) async fn give(
 ) -> Result<Response, Response> {
     let (mut change, subject) = carry_out(admin, controller, kind, request)?;
     if let Some(subject) = subject
-        && may_differ(&GossipStatus::read(&admin.summary().gossip))
+        && may_differ(&admin.summary().gossip)
     {
         let mut concerns = Concerns::default();
         concerns

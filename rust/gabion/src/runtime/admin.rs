@@ -208,10 +208,9 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
         let gossip = self.gossip().zip(runtime.gossip());
         let gossip = gossip.map(|(snapshot, driver)| {
             // The argument is the most peers to list.
-            let mut json = snapshot.json(usize::MAX);
-            driver.complete_status(&mut json);
-            json["problem"] = driver.problem().into();
-            json
+            let mut status = snapshot.status(usize::MAX);
+            driver.complete_status(&mut status);
+            status
         });
         Summary {
             state: self.adapter.state(),
@@ -223,7 +222,7 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
             // Only nginx has several tables, so this one has no name.
             tables: table.iter().map(|table| (None, table.stats())).collect(),
             state_file: state_file.unwrap_or_default(),
-            gossip: gossip.into(),
+            gossip: gossip.unwrap_or_default(),
         }
     }
 

@@ -19,7 +19,7 @@ use gabion_admin::instance::{FlagState, Instance, RuleState, State, Summary};
 use gabion_admin::reader::Reader;
 use gabion_admin::status;
 use gabion_admin::status::rule_statuses;
-use gabion_driver::{memory_bound, unpacked};
+use gabion_driver::{GossipStatus, memory_bound, unpacked};
 use gabion_lists as lookups;
 use gabion_node::ownership::ExactStatus;
 use gabion_observe::events::Events;
@@ -74,7 +74,7 @@ impl<M: Mem> View<'_, M> {
         let summary = member.summary();
         let mut report = member.own_fields(true);
         report["lookups"] = lookups::json(&self.catalog.table, &summary.gossip);
-        report["gossip"] = summary.gossip;
+        report["gossip"] = member.gossip.clone();
         report["exact"] = member.exact.clone();
         report["fail_open"] = status::fail_open(&summary.tally);
         report["flags"] = summary.flags.iter().map(status::flag).collect();
@@ -364,6 +364,10 @@ impl<M: Mem> Instance for Member<'_, M> {
         self.view.now_mono_ns.saturating_add_signed(offset_ns)
     }
 
+    fn gossip_json(&self, _: &GossipStatus) -> Value {
+        self.gossip.clone()
+    }
+
     fn summary(&self) -> Summary {
         let view = self.view;
         // The first zone holds the status of the state file, if one is configured.
@@ -376,7 +380,7 @@ impl<M: Mem> Instance for Member<'_, M> {
             state_file: saving
                 .map(crate::leader::state::snapshot)
                 .unwrap_or_default(),
-            gossip: self.gossip.clone(),
+            gossip: GossipStatus::read(&self.gossip),
             ..Summary::default()
         };
         if view.is_ready() {

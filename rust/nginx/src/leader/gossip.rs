@@ -358,15 +358,17 @@ fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running<M>) {
     // `post` calls this with ever fewer peers and bounds until the text fits. With 0, all that is
     // optional is left out.
     lead.post(|max| {
-        let mut state = snapshot.json(max);
+        let mut status = snapshot.status(max);
+        if max > 0 {
+            running.driver.complete_status(&mut status);
+        }
+        let mut state = serde_json::json!(status);
         // A rule's bound says by how much the cluster can exceed its limit.
         state["bounds"] = snapshot.packed_bounds(max);
-        if max > 0 {
-            if let Some(server) = &running.server {
-                state["exact"] = server.owners.json();
-            }
-            running.driver.complete_status(&mut state);
-            state["problem"] = running.driver.problem().into();
+        if max > 0
+            && let Some(server) = &running.server
+        {
+            state["exact"] = server.owners.json();
         }
         state["ready"] = is_ready.into();
         state["taken_mono_ns"] = snapshot.taken_mono_ns.into();
