@@ -44,7 +44,7 @@ mod decree;
 mod key;
 mod reset;
 
-use gabion_driver::{DriverHandle, OrderError};
+use gabion_driver::{ControlError, DriverHandle};
 use gabion_rule::Share;
 use gabion_rule::manual::Kind;
 use gabion_support::prose::listed;
@@ -63,7 +63,7 @@ impl From<CommandError> for Response {
         let (status, code) = match error {
             CommandError::NoLimiter { .. } => (404, ErrorCode::UnknownRule),
             CommandError::NoFlag { .. } => (404, ErrorCode::UnknownFlag),
-            CommandError::Gossip(OrderError::NotRunning) => (503, ErrorCode::Unavailable),
+            CommandError::Gossip(ControlError::NotRunning) => (503, ErrorCode::Unavailable),
             CommandError::Gossip(_) => (409, ErrorCode::Refused),
         };
         Response::coded(status, code, error.to_string())

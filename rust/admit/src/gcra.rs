@@ -18,7 +18,7 @@
 use crate::Reading;
 use crate::divide::{Divisor, clamp_u32, clamp_u64, low};
 use crate::limits::{
-    REMOTE_SLACK_NS, SLOT_MIN_NS, SLOT_SHIFT_MAX, SLOTS_PER_EPOCH, TICK_FINEST_SHIFT,
+    INTERVAL_MIN_NS, INTERVAL_SHIFT_MAX, INTERVALS_PER_EPOCH, REMOTE_SLACK_NS, TICK_FINEST_SHIFT,
     TICK_SHIFT_MAX,
 };
 
@@ -148,32 +148,33 @@ impl GcraPlan {
         self.rows_per_key.into()
     }
 
-    /// The same bucket, replicated in epochs of `epoch_ns`. Its slots follow them. spec: bkt-11
+    /// The same bucket, replicated in epochs of `epoch_ns`. Its intervals follow them. spec: bkt-11
     pub fn with_epoch(self, epoch_ns: u64) -> GcraPlan {
         let epochs = Divisor::new(epoch_ns);
         GcraPlan { epochs, ..self }
     }
 
-    /// The same bucket with its epoch shortened to one *slot*, the interval in which hits are
-    /// grouped for replay: an eighth of the epoch, rounded down to `SLOT_MIN_NS` times a power of
-    /// two, and at least `SLOT_MIN_NS`. spec: bkt-2
-    pub fn in_slots(self) -> GcraPlan {
-        // An epoch of 10 s: an eighth is 1.25 s, and the slot is 256 ms << 2 = 1.024 s.
-        let shift = (self.epoch_ns() / SLOTS_PER_EPOCH / SLOT_MIN_NS).checked_ilog2();
-        let epochs = Divisor::new(SLOT_MIN_NS << shift.unwrap_or(0).min(SLOT_SHIFT_MAX));
+    /// The same bucket with its epoch shortened to one *interval*, the interval in which hits are
+    /// grouped for replay: an eighth of the epoch, rounded down to `INTERVAL_MIN_NS` times a power
+    /// of two, and at least `INTERVAL_MIN_NS`. spec: bkt-2
+    pub fn in_intervals(self) -> GcraPlan {
+        // An epoch of 10 s: an eighth is 1.25 s, and the interval is 256 ms << 2 = 1.024 s.
+        let shift = (self.epoch_ns() / INTERVALS_PER_EPOCH / INTERVAL_MIN_NS).checked_ilog2();
+        let epochs = Divisor::new(INTERVAL_MIN_NS << shift.unwrap_or(0).min(INTERVAL_SHIFT_MAX));
         GcraPlan { epochs, ..self }
     }
 
-    /// The width of a second, wider series of slots; `None` unless [`GcraPlan::with_epoch`] has
+    /// The width of a second, wider series of intervals; `None` unless [`GcraPlan::with_epoch`] has
     /// shortened the epoch to less than half of the time in which the bucket refills.
     ///
-    /// Members keep only a fixed number of slots, so with a short epoch the hits expire before a
-    /// large debt is paid. The wider slots hold checkpoints (replicated records of the debt) for
-    /// such debts. spec: bkt-11
-    pub fn long_slot_ns(&self) -> Option<u64> {
+    /// Members keep only a fixed number of intervals, so with a short epoch the hits expire before
+    /// a large debt is paid. The wider intervals hold checkpoints (replicated records of the debt)
+    /// for such debts. spec: bkt-11
+    pub fn long_interval_ns(&self) -> Option<u64> {
         let fill_ns = self.ticks_to_ns(self.depth_ticks);
-        // These are the slots of an epoch of twice the refill time: up to a quarter of that time.
-        let long = self.with_epoch(fill_ns.saturating_mul(2)).in_slots();
+        // These are the intervals of an epoch of twice the refill time: up to a quarter of that
+        // time.
+        let long = self.with_epoch(fill_ns.saturating_mul(2)).in_intervals();
         if fill_ns / 2 > self.epoch_ns() {
             Some(long.epoch_ns())
         } else {

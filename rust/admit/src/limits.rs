@@ -11,15 +11,15 @@ pub const CLOSED_BUCKETS_MAX: usize = 64;
 /// lag. Less would over-admit under load, and more would deny for longer after a partition heals.
 pub const REMOTE_SLACK_NS: u64 = 20_000_000;
 
-/// The shortest slot of a replayed token bucket; others are a power of two times as long.
-pub const SLOT_MIN_NS: u64 = 256_000_000;
+/// The shortest interval of a replayed token bucket; others are a power of two times as long.
+pub const INTERVAL_MIN_NS: u64 = 256_000_000;
 
-/// A replayed token bucket's slot is its epoch (its replication interval) divided by this, then
+/// A replayed token bucket's interval is its epoch (its replication interval) divided by this, then
 /// rounded to a valid width.
-pub(crate) const SLOTS_PER_EPOCH: u64 = 8;
+pub(crate) const INTERVALS_PER_EPOCH: u64 = 8;
 
-/// Slots are at most 2^this times the shortest: two years.
-pub(crate) const SLOT_SHIFT_MAX: u32 = 28;
+/// Intervals are at most 2^this times the shortest: two years.
+pub(crate) const INTERVAL_SHIFT_MAX: u32 = 28;
 
 /// A token bucket counts at most 2^this ticks for one hit.
 pub const TICK_SHIFT_MAX: u32 = 10;

@@ -30,16 +30,16 @@ pub enum Pacing {
         /// The number of shares; at least 1.
         members: u32,
         /// This member's ordinal, from 0. It has no share unless this is below `members`.
-        place: u32,
+        ordinal: u32,
     },
 }
 
 impl Pacing {
-    /// `strict` pacing for the member with ordinal `place`. spec: pace-6
-    pub fn strict(members: u32, place: u32) -> Pacing {
+    /// `strict` pacing for the member with ordinal `ordinal`. spec: pace-6
+    pub fn strict(members: u32, ordinal: u32) -> Pacing {
         Pacing::Strict {
             members: members.max(1),
-            place,
+            ordinal,
         }
     }
 
@@ -57,16 +57,16 @@ impl Pacing {
     pub fn part_of(self, limit: u32) -> u32 {
         match self {
             Pacing::Fast => limit,
-            Pacing::Strict { members, place } if place >= members => 0,
+            Pacing::Strict { members, ordinal } if ordinal >= members => 0,
             Pacing::Strict { members, .. } => limit / members.max(1),
         }
     }
 
     /// This member's ordinal under `strict`.
-    pub fn place(self) -> Option<u32> {
+    pub fn ordinal(self) -> Option<u32> {
         match self {
             Pacing::Fast => None,
-            Pacing::Strict { place, .. } => Some(place),
+            Pacing::Strict { ordinal, .. } => Some(ordinal),
         }
     }
 
@@ -87,7 +87,7 @@ mod tests {
     fn strict_shares_never_add_up_to_more_than_the_limit() {
         for limit in [0u32, 1, 7, 8, 1_000, u32::MAX] {
             for members in [1u32, 2, 3, 7, 1_000] {
-                let part = |place| u64::from(Pacing::strict(members, place).part_of(limit));
+                let part = |ordinal| u64::from(Pacing::strict(members, ordinal).part_of(limit));
                 let all: u64 = (0..members + 3).map(part).sum();
                 assert!(all <= u64::from(limit));
                 assert!(

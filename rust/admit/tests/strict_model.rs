@@ -74,16 +74,16 @@ impl Model {
     }
 
     /// One request at one member. The first request after a restart records the start time.
-    fn hit(&self, world: &World, place: usize) -> World {
+    fn hit(&self, world: &World, ordinal: usize) -> World {
         let mut next = world.clone();
-        let (now_ns, member) = (world.now_ns, &mut next.members[place]);
+        let (now_ns, member) = (world.now_ns, &mut next.members[ordinal]);
         let born_ns = *member.born_ns.get_or_insert(now_ns + 1);
         let (epoch, _) = self.plan.split(now_ns);
-        let mut place_number = u32::try_from(place).unwrap();
+        let mut ordinal_number = u32::try_from(ordinal).unwrap();
         if self.bug == Bug::SurplusPart {
-            place_number %= self.parts;
+            ordinal_number %= self.parts;
         }
-        let mut part = Pacing::strict(self.parts, place_number).part_of(self.plan.limit);
+        let mut part = Pacing::strict(self.parts, ordinal_number).part_of(self.plan.limit);
         match self.bug {
             Bug::OneHitFloor => part = part.max(1),
             Bug::NoPart => part = self.plan.limit,
@@ -103,17 +103,19 @@ impl Model {
     fn after(&self, world: &World) -> Vec<World> {
         let mut all = Vec::new();
         let (epoch, _) = self.plan.split(world.now_ns);
-        for place in 0..world.members.len() {
-            all.push(self.hit(world, place));
-            let own: u32 = world.members[place].own[self.counting(epoch)].iter().sum();
+        for ordinal in 0..world.members.len() {
+            all.push(self.hit(world, ordinal));
+            let own: u32 = world.members[ordinal].own[self.counting(epoch)]
+                .iter()
+                .sum();
             let truth: u32 = world.truth[self.counting(epoch)].iter().sum();
             // An update may be arbitrarily old, but never exceeds the true count.
             let mut told = world.clone();
-            told.members[place].heard = truth - own;
+            told.members[ordinal].heard = truth - own;
             all.push(told);
-            if world.members[place].restarts < self.restarts {
+            if world.members[ordinal].restarts < self.restarts {
                 let mut again = world.clone();
-                let fresh = &mut again.members[place];
+                let fresh = &mut again.members[ordinal];
                 fresh.born_ns = None;
                 fresh.own.iter_mut().for_each(|count| *count = 0);
                 fresh.heard = 0;

@@ -58,8 +58,8 @@ impl Inbox {
 
 /// Outgoing frames, in the order in which they are sent.
 pub(crate) struct Batch {
-    slots: Vec<Datagram>,
-    /// The slots whose frames have yet to be sent.
+    entries: Vec<Datagram>,
+    /// The entries whose frames have yet to be sent.
     unsent: std::ops::Range<usize>,
 }
 
@@ -71,7 +71,7 @@ impl Batch {
             buffer: [0; MAX_FRAME_BYTES],
         };
         Batch {
-            slots: vec![empty; BATCH_FRAMES],
+            entries: vec![empty; BATCH_FRAMES],
             unsent: 0..0,
         }
     }
@@ -85,7 +85,7 @@ impl Batch {
     }
 
     pub(crate) fn unsent(&self) -> &[Datagram] {
-        &self.slots[self.unsent.clone()]
+        &self.entries[self.unsent.clone()]
     }
 
     /// Marks the next `frames` frames as sent or dropped.
@@ -100,12 +100,12 @@ impl Batch {
         mut write: impl FnMut(&mut [u8]) -> Option<(SocketAddr, usize)>,
     ) -> bool {
         self.clear();
-        for slot in &mut self.slots {
-            let Some((to, length)) = write(&mut slot.buffer) else {
+        for entry in &mut self.entries {
+            let Some((to, length)) = write(&mut entry.buffer) else {
                 return true;
             };
-            slot.to = to;
-            slot.length = length;
+            entry.to = to;
+            entry.length = length;
             self.unsent.end += 1;
         }
         false

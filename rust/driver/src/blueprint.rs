@@ -25,9 +25,9 @@ use gabion_table::SubSpec;
 use gabion_wire::KeyRing;
 
 use crate::clock::{ClusterClock, monotonic_ns};
+use crate::commands::ControlConfig;
 use crate::entropy::Entropy;
 use crate::memory::size_pump;
-use crate::orders::StandingOrders;
 use crate::replace::Next;
 use crate::stats::{DriverSnapshot, DriverStats, RuleName, RuleNames};
 
@@ -69,7 +69,7 @@ pub struct DriverConfig {
     pub on_offset: Option<Box<dyn Fn(i64) + Send>>,
     /// The resets and flag changes that an operator has made earlier, and the callback for new
     /// ones. Identifiers call such a command an *order*.
-    pub orders: StandingOrders,
+    pub control: ControlConfig,
 }
 
 /// What is needed to build a node and a pump. See `DriverConfig` for the fields.
@@ -78,7 +78,7 @@ pub(crate) struct Blueprint {
     pub(crate) self_addr: Option<SocketAddr>,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) on_offset: Option<Box<dyn Fn(i64) + Send>>,
-    pub(crate) on_order: Option<Box<dyn Fn(Order) + Send>>,
+    pub(crate) on_command: Option<Box<dyn Fn(Order) + Send>>,
     pub(crate) names: RuleNames,
     /// The current session number, which overrides the one in `node`. Only the gossip thread uses
     /// it.
@@ -105,7 +105,7 @@ impl Blueprint {
             self_addr: config.self_addr,
             clock: config.clock,
             on_offset: config.on_offset,
-            on_order: config.orders.on_order,
+            on_command: config.control.on_command,
             session: Cell::new(config.session),
             node: Config {
                 node: config.node,
@@ -152,10 +152,10 @@ impl Blueprint {
         let mut node = Node::new(self.node_config(), monotonic_ns());
         // Under `pace: strict` each member has a configured ordinal, its *place*, which selects its
         // share of the limit. The node announces it, so that a duplicate is reported.
-        node.set_place(
+        node.set_ordinal(
             self.rules
                 .iter()
-                .find_map(|rule| rule.plan.pacing().place()),
+                .find_map(|rule| rule.plan.pacing().ordinal()),
         );
         for peer in &self.former_peers {
             node.add_former_peer(*peer);

@@ -85,16 +85,16 @@ mod tests {
         let mut changes = Changes::default();
         let mut look = |node: &Node| changes.look(node, &table, &Attributes::default(), 0);
         assert!(!look(&node));
-        let before = node.orders_head();
+        let before = node.control_head();
         change(&mut node);
-        assert!(node.orders_head() > before);
+        assert!(node.control_head() > before);
         look(&node)
     }
 
     // spec: que-8
     #[test]
     fn resets_flags_bans_and_exemptions_recall_waiters() {
-        assert!(recalls(|node| _ = node.raise_era(1, NOW)));
+        assert!(recalls(|node| _ = node.raise_generation(1, NOW)));
         assert!(recalls(|node| _ = node.set_flag(1, Some(Share::OFF), NOW)));
         let reset = Tombstone::Reset(KeyReset {
             key: KEY,

@@ -29,13 +29,13 @@ use tokio::sync::{oneshot, watch};
 use crate::bell::Bell;
 use crate::blueprint::{Blueprint, DriverConfig};
 use crate::clock::{ClusterClock, Steering, monotonic_ns};
+use crate::commands::{Command, CommandQueue, ControlError, Registers, Reset};
 use crate::discovery::Discovery;
 use crate::error::DriverError;
 use crate::exact::{self, ExactLink};
 use crate::exports::Billing;
-use crate::limits::{ORDERS_WAITING, RESTART_MAX_NS, RESTART_MIN_NS};
+use crate::limits::{COMMANDS_WAITING, RESTART_MAX_NS, RESTART_MIN_NS};
 use crate::monitor::Hosting;
-use crate::orders::{Command, CommandQueue, OrderError, Registers, Reset};
 use crate::replace::{Replacer, pair};
 use crate::resets::ResetListener;
 use crate::shared::Shared;
@@ -107,22 +107,22 @@ impl DriverHandle {
     /// Resets a limiter (`gabion_rule::limiter_name`) on all members, and returns its new reset
     /// generation. It applies on this member by the time this returns.
     ///
-    /// The generation, or *era*, is hashed into the limiter's keys, so raising it starts new
-    /// counters.
+    /// The generation, or *reset generation*, is hashed into the limiter's keys, so raising it
+    /// starts new counters.
     ///
     /// # Errors
-    /// [`OrderError`]; nothing changed.
-    pub async fn raise_era(&self, limiter: u64) -> Result<u32, OrderError> {
+    /// [`ControlError`]; nothing changed.
+    pub async fn raise_generation(&self, limiter: u64) -> Result<u32, ControlError> {
         let (answer, answered) = oneshot::channel();
         self.submit(Command::Raise { limiter, answer }).await?;
-        answered.await.unwrap_or(Err(OrderError::NotRunning))
+        answered.await.unwrap_or(Err(ControlError::NotRunning))
     }
 
     /// Sets a flag (`gabion_rule::flag_name`) on all members, or restores its default with `None`.
     ///
     /// # Errors
-    /// [`OrderError`]; nothing changed.
-    pub async fn set_flag(&self, flag: u64, share: Option<Share>) -> Result<(), OrderError> {
+    /// [`ControlError`]; nothing changed.
+    pub async fn set_flag(&self, flag: u64, share: Option<Share>) -> Result<(), ControlError> {
         let (answer, answered) = oneshot::channel();
         let command = Command::Set {
             flag,
@@ -130,23 +130,23 @@ impl DriverHandle {
             answer,
         };
         self.submit(command).await?;
-        answered.await.unwrap_or(Err(OrderError::NotRunning))
+        answered.await.unwrap_or(Err(ControlError::NotRunning))
     }
 
     /// Resets keys on all members. This member's rows are cleared when it returns. After a start it
     /// first waits for catch-up, at most 10 seconds.
     ///
     /// # Errors
-    /// [`OrderError`]; nothing changed.
-    pub async fn reset_keys(&self, keys: Vec<(RuleIdx, Key)>) -> Result<(), OrderError> {
+    /// [`ControlError`]; nothing changed.
+    pub async fn reset_keys(&self, keys: Vec<(RuleIdx, Key)>) -> Result<(), ControlError> {
         let (answer, answered) = oneshot::channel();
         self.submit(Command::Reset(Reset { keys, answer })).await?;
-        answered.await.unwrap_or(Err(OrderError::NotRunning))
+        answered.await.unwrap_or(Err(ControlError::NotRunning))
     }
 
-    async fn submit(&self, command: Command) -> Result<(), OrderError> {
+    async fn submit(&self, command: Command) -> Result<(), ControlError> {
         let sent = self.commands.send(command).await;
-        sent.map_err(|_| OrderError::NotRunning)
+        sent.map_err(|_| ControlError::NotRunning)
     }
 
     /// This member's current reset generations and flags.
@@ -400,7 +400,7 @@ pub fn spawn_persistent<T: Counters + Send + Sync + 'static>(
 /// As `spawn_persistent`, with a `binder` that opens the sockets, which tests replace.
 ///
 /// The `Blueprint` has the settings from which each run of the loop builds its node, and
-/// `LoopState` has what survives a restart of the loop. `config.orders.kept` has the reset
+/// `LoopState` has what survives a restart of the loop. `config.control.kept` has the reset
 /// generations and flags that the adapter already knows, which the handle shows from the start.
 pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
     config: DriverConfig,
@@ -416,12 +416,12 @@ pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
         .map_err(DriverError::Runtime)?;
     let (stop, stopped) = watch::channel(false);
     let (ending, ended) = mpsc::channel();
-    let (commands, orders) = tokio::sync::mpsc::channel(ORDERS_WAITING);
+    let (commands, received) = tokio::sync::mpsc::channel(COMMANDS_WAITING);
     let clock = Arc::clone(&config.clock);
     let mut config = config;
     let state = persistence.map(|file| state::start(file, config.cluster, config.incarnation));
     let (state, saved) = state.transpose().map_err(DriverError::Thread)?.unzip();
-    let known = std::mem::take(&mut config.orders.kept);
+    let known = std::mem::take(&mut config.control.kept);
     let (blueprint, source) = Blueprint::new(config, rules, limiters);
     let shared = Arc::new(Shared::new(blueprint.first_snapshot(), known));
     let (link, exact) = exact::pair();
@@ -435,7 +435,7 @@ pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
         steering: Steering::new(clock.offset_ns(), monotonic_ns()),
         stats: DriverStats::default(),
         bound: None,
-        commands: CommandQueue::new(orders),
+        commands: CommandQueue::new(received),
         state,
     };
     let supervisor = Supervisor {

@@ -67,8 +67,12 @@ pub(crate) fn log_note(note: Note, node: &Node, rules: &[RuleName]) {
         Note::DuplicateNode { node, addr } => {
             warn!("duplicate_node_id", "DuplicateNode", %addr, node = %hex(node))
         }
-        Note::DuplicatePlace { place, node, addr } => {
-            warn!("duplicate_ordinal", "DuplicatePlace", %addr, node = %hex(node), ordinal = place)
+        Note::DuplicateOrdinal {
+            ordinal,
+            node,
+            addr,
+        } => {
+            warn!("duplicate_ordinal", "DuplicatePlace", %addr, node = %hex(node), ordinal = ordinal)
         }
         Note::ClockSkew { node, skew_ms } => {
             warn!("clock_skew", "ClockSkew", node = %hex(node), skew_ms)

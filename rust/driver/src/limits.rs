@@ -61,9 +61,9 @@ pub const RESTART_MIN_NS: u64 = 100_000_000;
 pub const RESTART_MAX_NS: u64 = 5_000_000_000;
 /// The capacity of the control command queue; further senders wait. Also the most key resets that
 /// can wait for catch-up; further ones fail.
-pub const ORDERS_WAITING: usize = 64;
+pub const COMMANDS_WAITING: usize = 64;
 /// The most control commands that one turn executes.
-pub const ORDERS_PER_TURN: usize = 64;
+pub const COMMANDS_PER_TURN: usize = 64;
 /// How long a starting member waits for discovery and for peers that do not answer.
 pub const CONNECT_TIMEOUT_NS: u64 = gabion_pump::READY_WITHOUT_PEERS_NS;
 /// How long a starting member waits for its peers' counts.

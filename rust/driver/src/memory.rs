@@ -50,19 +50,19 @@ pub fn size_tunables(
 /// The number of epochs for which a rule keeps cells: those that count now, and a token bucket's
 /// history.
 ///
-/// That history is replicated in time intervals called *slots*. One *series* of slots has the hits,
-/// and another has *checkpoints*, which record how empty the bucket was. If the slots are short
-/// compared with the bucket's refill time, a third series of long slots keeps checkpoints for long
+/// That history is replicated in *intervals*. One *series* of intervals has the hits, and another
+/// has *checkpoints*, which record how empty the bucket was. If the intervals are short compared
+/// with the bucket's refill time, a third series of long intervals keeps checkpoints for long
 /// enough.
 ///
-/// Each series counts as `Slot::LIVE + 1` = 17 epochs, so a token bucket adds 34, or 51 with long
-/// slots.
+/// Each series counts as `Interval::LIVE + 1` = 17 epochs, so a token bucket adds 34, or 51 with
+/// long intervals.
 fn epochs_kept(rule: &SubSpec) -> u32 {
     let series = rule
         .plan
         .as_bucket()
-        .map_or(0, |plan| 2 + u32::from(plan.long_slot_ns().is_some()));
-    rule.plan.live_epochs() + series * (gabion_node::Slot::LIVE + 1)
+        .map_or(0, |plan| 2 + u32::from(plan.long_interval_ns().is_some()));
+    rule.plan.live_epochs() + series * (gabion_node::Interval::LIVE + 1)
 }
 
 /// The most memory, in bytes, that the table and its replication hold together.

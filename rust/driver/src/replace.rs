@@ -192,7 +192,7 @@ pub(crate) struct ReloadReceiver<T> {
     /// The configurations that the loop has adopted after its first. It can trail
     /// `Restored::reloads`, which counts those that were sent.
     reloads: u64,
-    /// [`Node::orders_head`] when the retained limiters were last listed. That is the position of
+    /// [`Node::control_head`] when the retained limiters were last listed. That is the position of
     /// the latest entry in the node's replicated log of resets, flags and removed rules. Peers
     /// report removed rules through that log, so the list is renewed when the position moves.
     listed_at: Option<u64>,
@@ -230,7 +230,7 @@ impl<T> ReloadReceiver<T> {
     }
 
     fn list_retained(&mut self, node: &Node) {
-        self.listed_at = Some(node.orders_head());
+        self.listed_at = Some(node.control_head());
         let retained = node.retained_limiters().collect();
         self.restored.retained.store(Arc::new(retained));
     }
@@ -244,7 +244,7 @@ impl<T> ReloadReceiver<T> {
         if node.is_restoring() {
             return;
         }
-        if self.listed_at != Some(node.orders_head()) {
+        if self.listed_at != Some(node.control_head()) {
             self.list_retained(node);
         }
         let done = &self.restored.done;

@@ -29,7 +29,7 @@ impl ResetCursor {
     /// Call it after the resets have been applied to the counter table. Otherwise an event could
     /// pair the new reset time with the old count.
     pub(crate) fn publish(&mut self, node: &Node, listener: &ArcSwapOption<ResetListener>) {
-        if node.orders_head() == self.position {
+        if node.control_head() == self.position {
             return;
         }
         let Some(listener) = listener.load_full() else {
@@ -40,6 +40,6 @@ impl ResetCursor {
                 listener(reset.key, reset.at_ms);
             }
         }
-        self.position = node.orders_head();
+        self.position = node.control_head();
     }
 }

@@ -12,9 +12,9 @@ use std::sync::{Arc, Mutex};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use gabion_rule::attributes::Attributes;
 
+use crate::commands::Registers;
 use crate::exports::Billing;
 use crate::monitor::Hosting;
-use crate::orders::Registers;
 use crate::resets::ResetListener;
 use crate::snapshots::Snapshots;
 use crate::stats::DriverSnapshot;

@@ -19,7 +19,7 @@ use crate::clock::{difference_ns, monotonic_ns};
 use crate::driver::{DriverHandle, spawn_with};
 use crate::replace::{Next, Replacer};
 use crate::socket::{Binder, Link, UdpBinder};
-use crate::{ClusterClock, OrderError, StandingOrders, random_incarnation, random_node_id};
+use crate::{ClusterClock, ControlConfig, ControlError, random_incarnation, random_node_id};
 
 mod allowlist;
 mod reset;
@@ -107,7 +107,7 @@ fn config(bind: SocketAddr, peers: impl PeerDiscovery + 'static) -> DriverConfig
         rng_seed: None,
         clock: clock(),
         on_offset: None,
-        orders: StandingOrders::default(),
+        control: ControlConfig::default(),
     }
 }
 
@@ -124,13 +124,13 @@ impl Member {
     }
 
     fn start_with(bind: SocketAddr, binder: impl Binder) -> Self {
-        Self::start_all(bind, binder, StandingOrders::default(), None)
+        Self::start_all(bind, binder, ControlConfig::default(), None)
     }
 
     fn start_all(
         bind: SocketAddr,
         binder: impl Binder,
-        orders: StandingOrders,
+        control: ControlConfig,
         keys: Option<KeyRing>,
     ) -> Self {
         let (sub, limiter) = rule(3, LIMIT);
@@ -138,7 +138,7 @@ impl Member {
         let (peers, current) = watch::channel(PeerSet::new());
         let config = DriverConfig {
             keys,
-            orders,
+            control,
             ..config(bind, ManualPeers(current))
         };
         let (driver, replacer) = spawn_with(
@@ -407,10 +407,10 @@ fn an_idle_driver_does_not_spin() {
 }
 
 /// Collects control commands in one atomic word, as an adapter does.
-fn word(orders: &mut StandingOrders) -> Arc<AtomicU64> {
+fn word(control: &mut ControlConfig) -> Arc<AtomicU64> {
     let word = Arc::new(AtomicU64::new(0));
     let cell = Arc::clone(&word);
-    orders.on_order = Some(Box::new(move |order: Order| {
+    control.on_command = Some(Box::new(move |order: Order| {
         let before = Orders::from_word(cell.load(Ordering::SeqCst));
         cell.store(gabion_rule::applied(before, order).word(), Ordering::SeqCst);
     }));
@@ -426,15 +426,20 @@ fn block<T>(future: impl std::future::Future<Output = T>) -> T {
 fn a_control_command_applies_locally_on_return_and_then_on_peers() {
     let ring = || KeyRing::parse("1:000102030405060708090a0b0c0d0e0f\n").ok();
     let bind: SocketAddr = "127.0.0.1:0".parse().unwrap();
-    let mut orders = [(); 2].map(|()| StandingOrders::default());
-    let words = [0, 1].map(|i| word(&mut orders[i]));
-    let [a, b] = orders.map(|orders| Member::start_all(bind, UdpBinder, orders, ring()));
+    let mut control = [(); 2].map(|()| ControlConfig::default());
+    let words = [0, 1].map(|i| word(&mut control[i]));
+    let [a, b] = control.map(|control| Member::start_all(bind, UdpBinder, control, ring()));
     let now = |i: usize| Orders::from_word(words[i].load(Ordering::SeqCst));
     introduce(&[&a, &b]);
-    let era = block(a.driver.raise_era(5)).unwrap();
-    assert_eq!(now(0).era(), era);
-    until_true("the other has the era", || now(1).era() == era);
-    assert_eq!(block(b.driver.raise_era(5)).unwrap(), era.max(now(1).era()));
+    let generation = block(a.driver.raise_generation(5)).unwrap();
+    assert_eq!(now(0).generation(), generation);
+    until_true("the other has the era", || {
+        now(1).generation() == generation
+    });
+    assert_eq!(
+        block(b.driver.raise_generation(5)).unwrap(),
+        generation.max(now(1).generation())
+    );
     let quarter = Share::percent(25);
     assert_eq!(block(b.driver.set_flag(6, quarter)), Ok(()));
     assert_eq!(now(1).share(), quarter);
@@ -444,9 +449,12 @@ fn a_control_command_applies_locally_on_return_and_then_on_peers() {
     until_true("registers say so", || {
         a.driver.registers() == b.driver.registers()
     });
-    assert_eq!(a.driver.registers().era(5), now(0).era());
+    assert_eq!(a.driver.registers().generation(5), now(0).generation());
     assert!(b.driver.shutdown(PATIENCE));
-    assert_eq!(block(b.driver.raise_era(5)), Err(OrderError::NotRunning));
+    assert_eq!(
+        block(b.driver.raise_generation(5)),
+        Err(ControlError::NotRunning)
+    );
 }
 
 #[test]
@@ -455,30 +463,30 @@ fn control_commands_survive_panics_and_a_new_driver() {
     let panicking = Panicking {
         left: Arc::clone(&left),
     };
-    let mut orders = StandingOrders::default();
-    let current = word(&mut orders);
+    let mut control = ControlConfig::default();
+    let current = word(&mut control);
     let bind = "127.0.0.1:0".parse().unwrap();
-    let a = Member::start_all(bind, panicking, orders, None);
+    let a = Member::start_all(bind, panicking, control, None);
     a.addr();
-    let era = block(a.driver.raise_era(5)).unwrap();
+    let generation = block(a.driver.raise_generation(5)).unwrap();
     let off = Some(Share::OFF);
     assert_eq!(block(a.driver.set_flag(6, off)), Ok(()));
     let kept = a.driver.registers();
     current.store(0, Ordering::SeqCst);
-    let mut orders = StandingOrders {
+    let mut control = ControlConfig {
         kept: (*kept).clone(),
-        ..StandingOrders::default()
+        ..ControlConfig::default()
     };
-    let again = word(&mut orders);
+    let again = word(&mut control);
     left.store(2, Ordering::SeqCst);
     let panicking = Panicking { left };
-    let b = Member::start_all(bind, panicking, orders, None);
+    let b = Member::start_all(bind, panicking, control, None);
     until_true("a restarted loop publishes it", || {
-        Orders::from_word(again.load(Ordering::SeqCst)).era() == era
+        Orders::from_word(again.load(Ordering::SeqCst)).generation() == generation
     });
     until_true("it restarted", || b.driver.snapshot().stats.restarts == 2);
     assert_eq!(b.driver.registers(), kept);
-    assert!(block(b.driver.raise_era(5)).unwrap() > era);
+    assert!(block(b.driver.raise_generation(5)).unwrap() > generation);
 }
 
 /// The reload changes the table, the rule's index and limit, and the discovery source.

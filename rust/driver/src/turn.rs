@@ -45,6 +45,7 @@ use crate::batch::{Batch, Inbox};
 use crate::blueprint::Blueprint;
 use crate::changes::Changes;
 use crate::clock::{Steering, monotonic_ns};
+use crate::commands::{CommandCursor, CommandQueue};
 use crate::discovery::Discovery;
 use crate::entropy::Entropy;
 use crate::exact::Exact;
@@ -53,7 +54,6 @@ use crate::health::{Warnings, log_note, log_peer, log_renewal};
 use crate::limits::{EFFECTS_PER_TURN, RECEIVES_PER_TURN, SENDS_PER_TURN};
 use crate::lookups::Comparison;
 use crate::monitor::Monitor;
-use crate::orders::{CommandCursor, CommandQueue};
 use crate::port::{Port, Step};
 use crate::replace::ReloadReceiver;
 use crate::resets::ResetCursor;
@@ -537,7 +537,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
 /// Reports new limiter resets and flag changes, and stores the result for the driver's handle and
 /// for a restart of the loop.
 fn publish(cursor: &mut CommandCursor, node: &Node, blueprint: &Blueprint, shared: &Shared) {
-    if let Some(registers) = cursor.publish(node, blueprint.on_order.as_deref()) {
+    if let Some(registers) = cursor.publish(node, blueprint.on_command.as_deref()) {
         shared.registers.store(Arc::new(registers));
     }
 }

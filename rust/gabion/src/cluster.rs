@@ -17,8 +17,8 @@ use gabion_discovery::{
     DnsPeers, FilePeers, ListedPeers, MergedPeers, PeerAddress, PeerDiscovery, PeerSet,
 };
 use gabion_driver::{
-    ClusterClock, ClusterId, DriverConfig, DriverError, DriverHandle, KeySecret, Persistence,
-    Replacer, StandingOrders, StateFile, new_incarnation, node_id_from_seed, random_node_id,
+    ClusterClock, ClusterId, ControlConfig, DriverConfig, DriverError, DriverHandle, KeySecret,
+    Persistence, Replacer, StateFile, new_incarnation, node_id_from_seed, random_node_id,
 };
 use gabion_node::{FormerPeer, Tunables};
 use gabion_pump::Counters;
@@ -147,7 +147,7 @@ pub struct Host {
     pub on_offset: Option<Box<dyn Fn(i64) + Send>>,
     /// The operators' commands (counter resets and flag changes) that are known so far, and the
     /// callback that receives new commands. The driver calls them *orders*.
-    pub control: StandingOrders,
+    pub control: ControlConfig,
     /// Where counts are saved.
     pub persistence: Option<Persistence>,
 }
@@ -163,9 +163,9 @@ impl Host {
             session: 1,
             clock: Arc::clone(clock),
             on_offset: None,
-            control: StandingOrders {
-                on_order: Some(Box::new(move |order| registry.take(order))),
-                ..StandingOrders::default()
+            control: ControlConfig {
+                on_command: Some(Box::new(move |order| registry.take(order))),
+                ..ControlConfig::default()
             },
             persistence: None,
         }
@@ -260,7 +260,7 @@ impl Cluster {
             rng_seed: self.rng_seed,
             clock: host.clock,
             on_offset: host.on_offset,
-            orders: host.control,
+            control: host.control,
         };
         // The driver has two parts, and each has its own description of the rules. The *pump* moves
         // counts between the table and gossip, and gossip knows each rule as a *limiter*.

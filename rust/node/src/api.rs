@@ -161,9 +161,9 @@ pub enum Note {
     /// Two live members have the same *ordinal*, the configured number that selects a member's
     /// fixed share of a limit under `pace=strict`. Both use the same share, so more than the limit
     /// may be admitted. spec: pace-10
-    DuplicatePlace {
+    DuplicateOrdinal {
         /// The ordinal.
-        place: u32,
+        ordinal: u32,
         /// The other member.
         node: u64,
         /// Its address.
@@ -229,7 +229,7 @@ impl Note {
     pub fn advice(&self) -> &'static str {
         match self {
             Note::DuplicateNode { .. } => "two members share one node id; give each its own seed",
-            Note::DuplicatePlace { .. } => {
+            Note::DuplicateOrdinal { .. } => {
                 "two members have the same ordinal, so pace=strict may admit more than its limit; \
                  give each its own"
             }
@@ -304,7 +304,7 @@ pub struct Count {
     pub origin: Origin,
     /// The counter key.
     pub key: Key,
-    /// Hits, or an encoded [`crate::Record`] if the epoch is a [`crate::Slot`], which is a time
+    /// Hits, or an encoded [`crate::Record`] if the epoch is a [`crate::Interval`], which is a time
     /// interval of a token bucket's history. Of two values for the same count, the larger is the
     /// later one.
     pub value: u32,

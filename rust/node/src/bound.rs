@@ -19,8 +19,8 @@
 //!   until the heartbeat, or under heavy load *deferred* for up to 1.75 s.
 //! - A peer is *reachable* if it is caught up and updates pass in both directions.
 //! - With *forwarding*, rows travel through random peers, and not directly to every peer.
-//! - A token bucket's hits are replicated per time *slot*, and members *replay* them in order. Its
-//!   `series` gives the width of those slots and the refill rate.
+//! - A token bucket's hits are replicated per *interval*, and members *replay* them in order. Its
+//!   `series` gives the width of those intervals and the refill rate.
 //!
 //! # Derivation
 //!
@@ -76,8 +76,8 @@
 //! - The reported remaining quota is never below the true one, and reflects every hit older than
 //!   the replication delay. That delay is the heartbeat (1.75 s if rows are deferred) plus the
 //!   link's delay, plus 5 s for repair after a partition or with forwarding. A token bucket may
-//!   backdate a hit to an earlier hit within a slot's width. After a change of rate or burst, it
-//!   must show at least the carried debt or the debt of later hits.
+//!   backdate a hit to an earlier hit within an interval's width. After a change of rate or burst,
+//!   it must show at least the carried debt or the debt of later hits.
 //!
 //! The oracle takes timestamps as uncertain by the request's duration and the members' actual clock
 //! error. Clock error beyond the link's delay plus 20 ms earns no allowance.
@@ -91,13 +91,13 @@ use crate::api::{LimiterSpec, Now};
 use crate::context::Context;
 use crate::flows::{Flow, Flows};
 use crate::forwarding::Forwarding;
+use crate::interval::Interval;
 use crate::limits::{MS, SECOND};
 use crate::membership::Membership;
 use crate::membership::link::Link;
 use crate::replication::Replication;
 use crate::replication::deferred::DEFERRAL_NS;
 use crate::replication::emit::{is_far_from_limit, share_hits};
-use crate::slot::Slot;
 use crate::stalls::{REST_TURN_NS, Stalls};
 use crate::store::origins::{NO_ORIGIN, OriginIdx};
 
@@ -222,24 +222,24 @@ fn milli_within(ns: u64, per_second: u64) -> u64 {
 }
 
 /// The thousandths of a hit that a token bucket refills in `ns`. It is 0 for a window, which has no
-/// `series` of slots.
+/// `series` of intervals.
 ///
-/// Over any period, a token bucket that is replayed from its slots admits at most its burst, plus
-/// the period's refill, plus the highest bound reported during the period. With refill rate R, the
-/// bound differs from a window's in four ways:
+/// Over any period, a token bucket that is replayed from its intervals admits at most its burst,
+/// plus the period's refill, plus the highest bound reported during the period. With refill rate R,
+/// the bound differs from a window's in four ways:
 ///
 /// - An unreachable peer refills independently, so it adds L + R x the time since it was last
 ///   reachable.
 /// - c(i) is capped at L + R x lag.
-/// - R x (slot width + lag) is added once, or the hits in that time if they are fewer (see
+/// - R x (interval width + lag) is added once, or the hits in that time if they are fewer (see
 ///   [`Estimate::misdated_milli`]).
-/// - When hits are batched, H counts once for each slot that a heartbeat can overlap.
+/// - When hits are batched, H counts once for each interval that a heartbeat can overlap.
 ///
 /// A token bucket can be *folded* instead of replayed: each rise of its peers' total is added to
-/// its debt on arrival. It then has no slots, and reports a window's bound, which holds only for
-/// one such addition.
+/// its debt on arrival. It then has no intervals, and reports a window's bound, which holds only
+/// for one such addition.
 // defines: bnd-11
-fn refill_milli(series: Option<Slot>, ns: u64) -> u64 {
+fn refill_milli(series: Option<Interval>, ns: u64) -> u64 {
     series.map_or(0, |series| series.refill_milli(ns))
 }
 
@@ -469,7 +469,7 @@ impl Estimate<'_> {
     fn held_back(
         &self,
         spec: &LimiterSpec,
-        series: Option<Slot>,
+        series: Option<Interval>,
         reach: &Reach,
         now_ns: u64,
     ) -> (u64, bool) {
@@ -481,16 +481,17 @@ impl Estimate<'_> {
         let batches =
             self.replication.held_since(lately_ns) && is_far_from_limit(spec, 1, self.cx.members);
         let waits = share > 1 || batches;
-        // A token bucket holds back a share in each slot that a heartbeat touches.
-        let slots = match series {
+        // A token bucket holds back a share in each interval that a heartbeat touches.
+        let intervals = match series {
             Some(series) if waits => self.cx.t.heartbeat_ns.div_ceil(series.width_ns.max(1)) + 1,
             _ => 1,
         };
-        (share.saturating_mul(slots).min(limit), waits)
+        (share.saturating_mul(intervals).min(limit), waits)
     }
 
-    /// Replaying a token bucket dates a hit up to a slot early, by a clock that may be off by the
-    /// link's delay. That can forgive the refill in this time, or the hits in it if they are fewer.
+    /// Replaying a token bucket dates a hit up to an interval early, by a clock that may be off by
+    /// the link's delay. That can forgive the refill in this time, or the hits in it if they are
+    /// fewer.
     fn misdated_milli(&self, limiter: RuleIdx, reach: &Reach, now_ns: u64) -> u64 {
         if reach.reached == 0 {
             return 0;

@@ -6,11 +6,11 @@
 //! node or to the node's other fields.
 //!
 //! An *epoch* is one time bucket of a limiter. The store has a *cell* for each limiter, epoch and
-//! key, and groups the cells of one limiter and epoch into a *shelf*. A cell holds a count per
-//! *origin*, which is one run of a member. An *effect* is an output that waits for the node's
+//! key, and groups the cells of one limiter and epoch into an *epoch group*. A cell holds a count
+//! per *origin*, which is one run of a member. An *effect* is an output that waits for the node's
 //! caller, such as a key's new total.
 //!
-//! A token bucket is replicated as time *slots*, which are encoded as special epoch numbers. A
+//! A token bucket is replicated as *intervals*, which are encoded as special epoch numbers. A
 //! limiter has a `series` if it is such a bucket. A *note* is a throttled warning for operators.
 
 use std::cmp::Ordering;
@@ -20,11 +20,11 @@ use gabion_wire::Origin;
 
 use crate::api::{Config, Effect, LimiterSpec, Note, Now};
 use crate::due::Due;
+use crate::interval::Interval;
 use crate::key_limits::KeyLimits;
 use crate::limiters::Limiters;
 use crate::limits::{FUTURE_EPOCHS_MAX, Tunables};
 use crate::outbox::Outbox;
-use crate::slot::Slot;
 use crate::stats::NodeStats;
 use crate::store::origins::OriginIdx;
 use crate::store::{Cells, Refused};
@@ -59,9 +59,9 @@ pub(crate) struct Context {
 /// Whether an epoch of a limiter is too far ahead to be accepted at `now`. See
 /// [`Context::classify_epoch`].
 pub(crate) fn is_future(spec: &LimiterSpec, epoch: u64, t: &Tunables, now: Now) -> bool {
-    // A token bucket's epoch encodes a slot, which has its own start and width.
-    let (epoch, epoch_ns) = match Slot::of(epoch) {
-        Some(slot) => (slot.start_ns / slot.width_ns, slot.width_ns),
+    // A token bucket's epoch encodes an interval, which has its own start and width.
+    let (epoch, epoch_ns) = match Interval::of(epoch) {
+        Some(interval) => (interval.start_ns / interval.width_ns, interval.width_ns),
         None => (epoch, spec.epoch_ns),
     };
     let ahead = t.max_skew_ns.div_ceil(epoch_ns).min(FUTURE_EPOCHS_MAX);
@@ -115,8 +115,8 @@ impl Context {
 
     /// Counts a rejection by the store, and warns if the store is full.
     ///
-    /// The store may be out of cells (`Full`), or of entries for origins or shelves. `OriginShare`
-    /// means that one origin holds too large a part of it.
+    /// The store may be out of cells (`Full`), or of entries for origins or epoch groups.
+    /// `OriginShare` means that one origin holds too large a part of it.
     pub(crate) fn refused(&mut self, why: Refused, origin: Option<Origin>) {
         match why {
             Refused::Full => {
@@ -130,7 +130,7 @@ impl Context {
                 }
             }
             Refused::Origins => self.stats.refused_origins += 1,
-            Refused::Shelves => self.stats.refused_shelves += 1,
+            Refused::EpochGroups => self.stats.refused_shelves += 1,
         }
     }
 
@@ -161,7 +161,7 @@ impl Context {
     // defines: time-5
     pub(crate) fn classify_epoch(&self, limiter: RuleIdx, epoch: u64) -> Option<Ordering> {
         let spec = self.limiters.get(usize::from(limiter))?;
-        // A token bucket's time slot has no wire name if the limiter is no token bucket here. Such
+        // A token bucket's interval has no wire name if the limiter is no token bucket here. Such
         // an epoch is refused as if it were too far ahead.
         let unnamed = self.limiters.wire_name(limiter, epoch).is_none();
         let (_, drop_ns) = self.cells.deadlines_ns(limiter, epoch);

@@ -6,8 +6,8 @@
 //! calls `Flows::note` whenever a count rises. An *origin* is one run of a member.
 //!
 //! A *flow* is the traffic of one origin on one limiter, across all keys. It keeps three maxima
-//! over the last 5 to 10 s: the hits in a 100 ms slot, the burst above that rate (the peak level of
-//! a leaky bucket that drains at the rate), and the largest single increase of one count.
+//! over the last 5 to 10 s: the hits in a 100 ms interval, the burst above that rate (the peak
+//! level of a leaky bucket that drains at the rate), and the largest single increase of one count.
 //!
 //! Callers leave out increases that say nothing about the current rate: those from catching up with
 //! a newly connected peer, and *deferred* increases, which the sender has delayed on purpose to
@@ -22,15 +22,15 @@ use std::collections::BTreeMap;
 
 use gabion_rule::RuleIdx;
 
-use crate::limits::{FLOW_SLOT_NS, FLOWS_MAX, MS};
+use crate::limits::{FLOW_INTERVAL_NS, FLOWS_MAX, MS};
 use crate::renumbering::Renumbering;
 use crate::store::origins::{NO_ORIGIN, OriginIdx};
 
-/// Slots per period, which makes a period 5 s. The maxima cover the current and the previous
+/// Intervals per period, which makes a period 5 s. The maxima cover the current and the previous
 /// period.
-const SLOTS: u64 = 50;
-/// Slots in a second.
-const SLOTS_PER_SECOND: u64 = 10;
+const INTERVALS: u64 = 50;
+/// Intervals in a second.
+const INTERVALS_PER_SECOND: u64 = 10;
 
 /// The largest value in the current period, and in the previous one.
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,10 +56,10 @@ impl<T: Copy + Default + Ord> Maximum<T> {
 /// The recent hits of one origin for one limiter.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Flow {
-    /// The number of the current 100 ms slot on the monotonic clock, and the hits in it so far.
-    slot: u64,
-    in_slot: u64,
-    /// Hits in the busiest slot.
+    /// The number of the current 100 ms interval on the monotonic clock, and the hits in it so far.
+    interval: u64,
+    in_interval: u64,
+    /// Hits in the busiest interval.
     peak: Maximum<u64>,
     /// Largest single increase of one count.
     jump: Maximum<u32>,
@@ -74,13 +74,14 @@ pub(crate) struct Flow {
 }
 
 impl Flow {
-    /// Advances to the slot of `now_ns`, and drops the maxima of periods before the previous one.
+    /// Advances to the interval of `now_ns`, and drops the maxima of periods before the previous
+    /// one.
     fn roll(&mut self, now_ns: u64) {
-        let slot = now_ns / FLOW_SLOT_NS;
-        if slot <= self.slot {
+        let interval = now_ns / FLOW_INTERVAL_NS;
+        if interval <= self.interval {
             return;
         }
-        match (slot / SLOTS).saturating_sub(self.slot / SLOTS) {
+        match (interval / INTERVALS).saturating_sub(self.interval / INTERVALS) {
             0 => {}
             1 => {
                 self.peak.start_period();
@@ -96,18 +97,18 @@ impl Flow {
                 }
             }
         }
-        self.slot = slot;
-        self.in_slot = 0;
+        self.interval = interval;
+        self.in_interval = 0;
     }
 
     /// Records hits, and updates the three maxima.
     ///
-    /// For example, 7 hits at once in an otherwise empty slot give a rate of 70 per second and a
-    /// burst of 7. The leaky bucket has drained again 100 ms later.
+    /// For example, 7 hits at once in an otherwise empty interval give a rate of 70 per second and
+    /// a burst of 7. The leaky bucket has drained again 100 ms later.
     fn note(&mut self, now_ns: u64, hits: u64, jump: u32, pause_ns: u64) {
         self.roll(now_ns);
-        self.in_slot = self.in_slot.saturating_add(hits);
-        self.peak.record(self.in_slot);
+        self.in_interval = self.in_interval.saturating_add(hits);
+        self.peak.record(self.in_interval);
         self.jump.record(jump);
         // Hits per second x nanoseconds / 10^6 gives thousandths of a hit.
         let drained = self
@@ -129,9 +130,9 @@ impl Flow {
         self
     }
 
-    /// Hits per second in the busiest slot.
+    /// Hits per second in the busiest interval.
     pub(crate) fn per_second(&self) -> u64 {
-        self.peak.get().saturating_mul(SLOTS_PER_SECOND)
+        self.peak.get().saturating_mul(INTERVALS_PER_SECOND)
     }
 
     /// The most that any interval had beyond [`Flow::per_second`], in thousandths of a hit.
@@ -202,19 +203,19 @@ impl Flows {
 mod tests {
     use super::*;
 
-    const SLOT: u64 = FLOW_SLOT_NS;
+    const INTERVAL: u64 = FLOW_INTERVAL_NS;
 
     #[test]
-    fn the_busiest_slot_counts_for_one_to_two_periods() {
+    fn the_busiest_interval_counts_for_one_to_two_periods() {
         let mut flow = Flow::default();
         for n in 0..20 {
-            flow.note(100 * SLOT + n, 1, 3, SLOT);
+            flow.note(100 * INTERVAL + n, 1, 3, INTERVAL);
         }
-        flow.note(101 * SLOT, 5, 1, SLOT);
+        flow.note(101 * INTERVAL, 5, 1, INTERVAL);
         assert_eq!((flow.per_second(), flow.jump()), (200, 3));
-        let later = flow.at(150 * SLOT);
+        let later = flow.at(150 * INTERVAL);
         assert_eq!((later.per_second(), later.jump()), (200, 3));
-        let late = flow.at(200 * SLOT);
+        let late = flow.at(200 * INTERVAL);
         assert_eq!((late.per_second(), late.jump()), (0, 0));
         assert!(late.is_idle());
     }
@@ -234,12 +235,15 @@ mod tests {
         let mut flows = Flows::default();
         let origins = u16::try_from(FLOWS_MAX + 100).unwrap();
         for origin in 0..origins {
-            flows.note(0, origin, SLOT, 1, 1, SLOT);
+            flows.note(0, origin, INTERVAL, 1, 1, INTERVAL);
         }
         assert!(flows.flows.len() <= FLOWS_MAX + 1);
-        let hits: u64 = flows.of(0, SLOT).map(|(_, f)| f.per_second() / 10).sum();
+        let hits: u64 = flows
+            .of(0, INTERVAL)
+            .map(|(_, f)| f.per_second() / 10)
+            .sum();
         assert_eq!(hits, u64::from(origins));
-        flows.forget_idle(SLOT * 1_000);
+        flows.forget_idle(INTERVAL * 1_000);
         assert!(flows.flows.is_empty());
     }
 }

@@ -1,8 +1,8 @@
 //! Forwarding, the alternative to the full mesh for large clusters.
 //!
 //! Every member must learn every other member's counts. A count belongs to an *origin* (one run of
-//! a member), and is stored in the *cell* of its limiter, epoch and key. A *shelf* is the group of
-//! cells of one limiter and epoch.
+//! a member), and is stored in the *cell* of its limiter, epoch and key. An *epoch group* is the
+//! group of cells of one limiter and epoch.
 //!
 //! In the mesh, each member sends its own counts to every peer: one hop, but O(n) frames per round
 //! for n members. With forwarding, each round goes to a few random peers, which pass on what is new
@@ -74,10 +74,10 @@ const KEEPALIVES_PER_SECOND: usize = 32;
 /// After receiving forwarded rows, a member takes part in anti-entropy for this long. spec: dis-6
 const TAKES_PART_NS: u64 = 10 * SECOND;
 
-/// A count that rose. Updates sort by shelf and cell, the order in which they are encoded.
+/// A count that rose. Updates sort by epoch group and cell, the order in which they are encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Update {
-    pub(crate) shelf: u32,
+    pub(crate) group: u32,
     pub(crate) cell: u32,
     /// `NO_ORIGIN` for this member.
     pub(crate) origin: OriginIdx,
@@ -110,7 +110,7 @@ pub(crate) struct Forwarding {
     /// When forwarded rows last arrived.
     heard_ns: Option<u64>,
     /// When the next anti-entropy exchange is due. It compares *whole* digests, which are hashes of
-    /// all origins' counts on a shelf.
+    /// all origins' counts in an epoch group.
     entropy_next_ns: u64,
     /// For each link, the numbers of the packets to send.
     queues: Vec<VecDeque<u64>>,
@@ -261,7 +261,7 @@ impl Forwarding {
     /// Queues an update for the next round.
     pub(crate) fn queue_update(
         &mut self,
-        shelf: u32,
+        group: u32,
         cell: u32,
         origin: OriginIdx,
         cx: &mut Context,
@@ -276,7 +276,7 @@ impl Forwarding {
             cx.stats.news_overflow += 1;
         } else {
             updates.push(Update {
-                shelf,
+                group,
                 cell,
                 origin,
             });
@@ -382,7 +382,8 @@ impl Forwarding {
         Self::choose_targets(1, rng, membership).first().copied()
     }
 
-    /// Encodes the queued updates, sorted by shelf and cell. Those that do not fit stay queued.
+    /// Encodes the queued updates, sorted by epoch group and cell. Those that do not fit stay
+    /// queued.
     fn build_packets(&mut self, cx: &mut Context) {
         let mut updates = std::mem::take(&mut self.updates);
         updates.sort_unstable();
@@ -538,9 +539,9 @@ mod tests {
         }
         cx.t.fanout = Fanout::Members(4);
         forwarding.choose_dissemination(&mut membership, &mut cx);
-        let (shelf, id) = own_count(5, &mut cx);
-        cx.cells.publish(shelf, id, 0);
-        forwarding.queue_update(shelf, id, NO_ORIGIN, &mut cx);
+        let (group, id) = own_count(5, &mut cx);
+        cx.cells.publish(group, id, 0);
+        forwarding.queue_update(group, id, NO_ORIGIN, &mut cx);
         let chosen = forwarding.spread_round(&mut || 7, &membership, &mut cx);
         assert_eq!((forwarding.is_active(), chosen.len()), (true, 4));
         assert!(

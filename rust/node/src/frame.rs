@@ -7,8 +7,8 @@
 //!
 //! A *row* is one key's count from one *origin* (run of a member). A plan holds rows only as
 //! references to *cells*, the store's records for one limiter, epoch and key. Their counts are read
-//! when the frame is written, and rows of the same shelf (limiter and epoch) and origin then share
-//! one section.
+//! when the frame is written, and rows of the same epoch group (limiter and epoch) and origin then
+//! share one section.
 //!
 //! Two logs say what a link has yet to send. The *dirty log* lists this member's published rows,
 //! and the *register log* lists changes to replicated settings, such as resets and flags. A *digest
@@ -81,14 +81,15 @@ pub(crate) struct Carried {
     pub(crate) status: bool,
 }
 
-/// A repair request, ready to be written. It gives this member's sums for some hash partitions of a
-/// shelf, and the peer replies with the rows of the partitions that differ.
+/// A repair request, ready to be written. It gives this member's sums for some hash partitions of
+/// an epoch group, and the peer replies with the rows of the partitions that differ.
 pub(crate) struct Request {
     /// Whether it covers all origins, and not only the origin in `scope`.
     pub(crate) whole: bool,
     /// The limiter, the epoch and the origin.
     pub(crate) scope: Scope,
-    /// The shelf is split into 2^`parts_log2` partitions, and `sums` starts at partition `first`.
+    /// The epoch group is split into 2^`parts_log2` partitions, and `sums` starts at partition
+    /// `first`.
     pub(crate) parts_log2: u8,
     pub(crate) first: u32,
     pub(crate) sums: Vec<u32>,
@@ -131,7 +132,7 @@ impl SpreadPlan {
 /// One row to be written.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Row {
-    shelf: u32,
+    group: u32,
     /// `None` is this member. [`NO_ORIGIN`] is this member too, but its section then names the
     /// origin explicitly. That tells the peer that the rows were *deferred*: delayed to gather
     /// hits.
@@ -151,7 +152,7 @@ pub(crate) struct Plan {
     pub(crate) ack: bool,
     /// A hash of each limiter's settings, so that the peer can report differences.
     pub(crate) limits: Vec<LimitEntry>,
-    /// Hashes of counts, each for one shelf and origin.
+    /// Hashes of counts, each for one epoch group and origin.
     pub(crate) digests: Vec<Digest>,
     pub(crate) request: Option<Request>,
     /// Replies to repair requests for counts that this member does not hold.
@@ -178,7 +179,7 @@ pub(crate) struct Plan {
     /// Whether to tell the peer that this member is stopping.
     pub(crate) leave: bool,
     pub(crate) rows: Vec<Row>,
-    /// The (shelf, origin) of each rows section needed so far.
+    /// The (epoch group, origin) of each rows section needed so far.
     scopes: Vec<(u32, Option<u16>)>,
     /// The dirty log range that the rows come from.
     pub(crate) range: Option<Range>,
@@ -233,7 +234,7 @@ impl Plan {
             complete &= w.heard(true, names).is_ok();
         }
         if let Some(ordinal) = self.ordinal {
-            complete &= w.place(ordinal).is_ok();
+            complete &= w.ordinal(ordinal).is_ok();
         }
         if let Some(status) = &self.status {
             complete &= w.status(status).is_ok();
@@ -270,12 +271,12 @@ impl Plan {
         }
     }
 
-    /// Writes one section per shelf and origin; false if a row did not fit.
+    /// Writes one section per epoch group and origin; false if a row did not fit.
     fn write_rows(&self, w: &mut FrameWriter<'_>, cx: &Context) -> bool {
         let mut rows = self.rows.clone();
         rows.sort_unstable();
-        for run in rows.chunk_by(|a, b| (a.shelf, a.origin) == (b.shelf, b.origin)) {
-            let Some(s) = cx.cells.shelf(run[0].shelf) else {
+        for run in rows.chunk_by(|a, b| (a.group, a.origin) == (b.group, b.origin)) {
+            let Some(s) = cx.cells.group(run[0].group) else {
                 continue;
             };
             let Some(limiter) = cx.limiters.wire_name(s.limiter, s.epoch) else {
@@ -318,7 +319,7 @@ impl Plan {
         }
         s.rows_relayed += self.relayed;
         s.rows_repaired += self.repaired + self.snapshot_rows;
-        s.registers_out += self.registers.eras_and_flags() as u64;
+        s.registers_out += self.registers.generations_and_flags() as u64;
         s.digests_out += self.digests.len() as u64;
         // These two count only the frames that were sent for nothing but a keepalive, or an ack.
         s.heartbeats_out += u64::from(self.keepalive && !wants_ack);
@@ -348,8 +349,8 @@ impl Plan {
     /// Adds a row if it fits.
     ///
     /// `id` is its cell, and `count` serves only to reserve space.
-    pub(crate) fn row(&mut self, shelf: u32, origin: Option<u16>, id: u32, count: u32) -> bool {
-        let scope = (shelf, origin);
+    pub(crate) fn row(&mut self, group: u32, origin: Option<u16>, id: u32, count: u32) -> bool {
+        let scope = (group, origin);
         let new = !self.scopes.contains(&scope);
         if new && self.scopes.len() >= SECTIONS_MAX {
             return false;
@@ -368,7 +369,7 @@ impl Plan {
         }
         let order = u32::try_from(self.rows.len()).unwrap_or(u32::MAX);
         self.rows.push(Row {
-            shelf,
+            group,
             origin,
             order,
             id,

@@ -4,28 +4,28 @@
 //! How soon a key's hits must be replicated depends on how close the key is to its limit, but the
 //! store knows only the limiter's smallest limit. This cache supplies the real one. A key that is
 //! missing is treated as if it had the smallest limit, which only publishes its hits sooner. The
-//! cache can therefore be small and lossy: each key has one possible slot, and overwrites any other
-//! key in it.
+//! cache can therefore be small and lossy: each key has one possible entry, and overwrites any
+//! other key in it.
 
 use std::collections::BTreeMap;
 
 use gabion_rule::{Key, RuleIdx};
 
-use crate::limits::KEY_LIMIT_SLOTS;
+use crate::limits::KEY_LIMIT_ENTRIES;
 
 #[derive(Debug, Default)]
 pub(crate) struct KeyLimits {
     /// A direct-mapped cache, which is allocated at its first use. It needs no limiter, because a
     /// `Key` is a hash that covers its limiter's identity.
-    slots: Vec<Option<(Key, u32)>>,
+    entries: Vec<Option<(Key, u32)>>,
     /// The largest limit seen for each limiter, for the reported bound on over-admission, since a
     /// key with a larger limit holds back more hits. Unlimited keys are left out.
     largest: BTreeMap<RuleIdx, u32>,
 }
 
 /// Keys are hashes already, so one half of a key serves as the hash.
-fn slot_of(key: Key) -> usize {
-    usize::try_from(key.b % KEY_LIMIT_SLOTS as u64).unwrap_or(0)
+fn index_of(key: Key) -> usize {
+    usize::try_from(key.b % KEY_LIMIT_ENTRIES as u64).unwrap_or(0)
 }
 
 impl KeyLimits {
@@ -33,19 +33,19 @@ impl KeyLimits {
     /// for a key without a limit of its own.
     pub(crate) fn set(&mut self, limiter: RuleIdx, key: Key, limit: Option<u32>) {
         if let Some(limit) = limit {
-            self.slots.resize(KEY_LIMIT_SLOTS, None);
-            self.slots[slot_of(key)] = Some((key, limit));
+            self.entries.resize(KEY_LIMIT_ENTRIES, None);
+            self.entries[index_of(key)] = Some((key, limit));
             if limit < u32::MAX {
                 let largest = self.largest.entry(limiter).or_default();
                 *largest = limit.max(*largest);
             }
         } else if self.get(key).is_some() {
-            self.slots[slot_of(key)] = None;
+            self.entries[index_of(key)] = None;
         }
     }
 
     pub(crate) fn get(&self, key: Key) -> Option<u32> {
-        let (cached, limit) = (*self.slots.get(slot_of(key))?)?;
+        let (cached, limit) = (*self.entries.get(index_of(key))?)?;
         (cached == key).then_some(limit)
     }
 

@@ -18,16 +18,17 @@
 //! - An *epoch* is one time bucket of a limiter.
 //! - A *cell* holds every origin's count for one limiter, epoch and key. A *row* is one of those
 //!   counts in transit.
-//! - A *shelf* holds the cells of one limiter and epoch, which expire together.
+//! - An *epoch group* holds the cells of one limiter and epoch, which expire together.
 //! - A *link* is the state for one peer address. Its session is *proven* (verified) once the peer
 //!   has echoed a nonce.
-//! - A *register* is a replicated setting: a reset generation (*era*), a flag or a tombstone. A
+//! - A *register* is a replicated setting: a reset generation, a flag or a tombstone. A
 //!   *tombstone* records a key reset, a retired origin, or a removed limiter whose counts are kept.
 //! - The *dirty log* lists this member's published rows in order. Each link sends from it.
-//! - A *digest* is the row count and hash of one origin's counts on a shelf. A *whole* digest
-//!   covers all origins.
+//! - A *digest* is the row count and hash of one origin's counts in an epoch group. A *whole*
+//!   digest covers all origins.
 //! - An *archive* is one count per key that replaces the counts of retired (departed) origins.
-//! - A *slot* is a time interval of a token bucket's history, encoded as an epoch; see [`Slot`].
+//! - An *interval* is a time interval of a token bucket's history, encoded as an epoch; see
+//!   [`Interval`].
 //! - The *driver* is the loop that calls the node, and a *turn* is one pass of it. The *pump* moves
 //!   counts between the node and the *table*, the counters that decide requests.
 #![forbid(unsafe_code)]
@@ -46,6 +47,7 @@ mod flows;
 mod forwarding;
 mod frame;
 mod incarnation;
+mod interval;
 mod key_limits;
 mod limiters;
 pub mod limits;
@@ -60,7 +62,6 @@ mod repair;
 mod replication;
 mod resets;
 mod retirement;
-mod slot;
 mod stalls;
 mod stats;
 mod store;
@@ -71,6 +72,7 @@ pub use api::{Config, Count, Effect, Input, LimiterSpec, Note, Now, PeerView};
 pub use bound::{Bounds, RuleBound, bound_at_rest_hits};
 pub use differences::Differences;
 pub use incarnation::dated_incarnation;
+pub use interval::{Interval, Record};
 pub use limits::{Fanout, Tunables};
 pub use membership::address::canonical;
 pub use membership::allowlist::FormerPeer;
@@ -82,12 +84,11 @@ pub use node::parcels::{Arrival, CarriesSurveys, Peer, Respondent, SurveyArrival
 pub use node::reload::Settings;
 pub use node::saved::Base;
 pub use ownership::waiting::{Waiter, waiters};
-pub use registers::{NameSource, OrderError, Reach};
+pub use registers::{ControlError, NameSource, Reach};
 pub use renumbering::Renumbering;
 pub use replication::catch_up::Progress;
 pub use replication::deferred::DEFERRAL_NS;
 pub use replication::emit::share_hits;
-pub use slot::{Record, Slot};
 pub use stalls::REST_TURN_NS;
 pub use stats::NodeStats;
 pub use store::Refused;

@@ -1,23 +1,23 @@
 //! The node's limiters, and the mapping between their local indexes and their names on the wire.
 //!
 //! A limiter is a rule's set of counters. Members may order their rules differently, so frames name
-//! a limiter by a hash (`LimiterSpec::short`). A token bucket has a second name for the time slots
+//! a limiter by a hash (`LimiterSpec::short`). A token bucket has a second name for the intervals
 //! of its history, which does not depend on its rate.
 //!
 //! After the configured limiters come the *retained* ones: limiters that this member does not
 //! enforce, but whose counts it keeps because a removed rule may return.
 //!
-//! An *epoch* is one time bucket of a limiter. A token bucket's time slots are encoded as special
-//! epoch numbers, which `Slot::of` recognises.
+//! An *epoch* is one time bucket of a limiter. A token bucket's intervals are encoded as special
+//! epoch numbers, which `Interval::of` recognises.
 
 use std::collections::BTreeMap;
 
 use gabion_rule::RuleIdx;
 
 use crate::api::LimiterSpec;
+use crate::interval::Interval;
 use crate::limits::{MAX_LIMITERS, SECOND};
 use crate::retirement::RetainedLimiter;
-use crate::slot::Slot;
 
 /// Dereferences to the limiters, in the order of their indexes.
 #[derive(Debug)]
@@ -28,9 +28,9 @@ pub(crate) struct Limiters {
     configured: usize,
     /// Every wire name. A token bucket has two entries.
     by_name: BTreeMap<u64, RuleIdx>,
-    /// For each token bucket whose history is replicated as time slots: the slots' wire name, and a
-    /// sample slot (the *series*) that gives their width and rate.
-    buckets: BTreeMap<RuleIdx, (u64, Slot)>,
+    /// For each token bucket whose history is replicated as intervals: the intervals' wire name,
+    /// and a sample interval (the *series*) that gives their width and rate.
+    buckets: BTreeMap<RuleIdx, (u64, Interval)>,
     /// Among the configured limiters; one second if there are none.
     shortest_epoch_ns: u64,
 }
@@ -85,21 +85,22 @@ impl Limiters {
         self.shortest_epoch_ns
     }
 
-    /// Declares a limiter a token bucket, whose slots travel under `name` and are like `series`.
-    pub(crate) fn name_bucket(&mut self, limiter: RuleIdx, name: u64, series: Slot) {
+    /// Declares a limiter a token bucket, whose intervals travel under `name` and are like
+    /// `series`.
+    pub(crate) fn name_bucket(&mut self, limiter: RuleIdx, name: u64, series: Interval) {
         if usize::from(limiter) < self.len() {
             self.buckets.insert(limiter, (name, series));
             self.by_name.entry(name).or_insert(limiter);
         }
     }
 
-    /// The width and rate of the slots that this member writes for a token bucket.
-    pub(crate) fn series(&self, limiter: RuleIdx) -> Option<Slot> {
+    /// The width and rate of the intervals that this member writes for a token bucket.
+    pub(crate) fn series(&self, limiter: RuleIdx) -> Option<Interval> {
         self.buckets.get(&limiter).map(|(_, series)| *series)
     }
 
     /// The name under which members compare a limiter. For a token bucket it is the name of its
-    /// slots.
+    /// intervals.
     pub(crate) fn listed_name(&self, index: usize) -> u64 {
         let bucket = RuleIdx::try_from(index)
             .ok()
@@ -107,8 +108,8 @@ impl Limiters {
         bucket.map_or(self[index].short, |(name, _)| *name)
     }
 
-    /// Each limiter with the name of its counts. For a token bucket this is the name of its slots,
-    /// which stays the same when its rate changes.
+    /// Each limiter with the name of its counts. For a token bucket this is the name of its
+    /// intervals, which stays the same when its rate changes.
     pub(crate) fn counter_names(&self) -> impl Iterator<Item = (RuleIdx, u64)> + '_ {
         (0..=RuleIdx::MAX)
             .zip(&self.specs)
@@ -125,7 +126,7 @@ impl Limiters {
             return None;
         }
         let index = RuleIdx::try_from(self.len()).ok()?;
-        // A token bucket is described by an epoch length of 0, since its slots state their own.
+        // A token bucket is described by an epoch length of 0, since its intervals state their own.
         let is_bucket = limiter.epoch_ns == 0;
         self.by_name.insert(limiter.name, index);
         self.specs.push(LimiterSpec {
@@ -139,7 +140,7 @@ impl Limiters {
             error_budget_ppm: 0,
         });
         if is_bucket {
-            self.name_bucket(index, limiter.name, Slot::SHORTEST);
+            self.name_bucket(index, limiter.name, Interval::SHORTEST);
         }
         Some(index)
     }
@@ -148,9 +149,10 @@ impl Limiters {
         self.by_name.get(&name).copied()
     }
 
-    /// The wire name for one epoch of a limiter. A token bucket's slots have a name of their own.
+    /// The wire name for one epoch of a limiter. A token bucket's intervals have a name of their
+    /// own.
     pub(crate) fn wire_name(&self, limiter: RuleIdx, epoch: u64) -> Option<u64> {
-        match Slot::of(epoch) {
+        match Interval::of(epoch) {
             Some(_) => self.buckets.get(&limiter).map(|(name, _)| *name),
             None => self.get(usize::from(limiter)).map(|spec| spec.short),
         }

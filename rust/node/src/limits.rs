@@ -25,10 +25,10 @@ pub(crate) const MS: u64 = 1_000_000;
 /// One second in nanoseconds.
 pub(crate) const SECOND: u64 = 1_000 * MS;
 
-/// Slots of a new page of the store's hash index.
-pub(crate) const PAGE_SLOTS_MIN: usize = 7;
-/// Slots at which an index page splits instead of growing.
-pub(crate) const PAGE_SLOTS_SPLIT: usize = 896;
+/// Words of a new page of the store's hash index.
+pub(crate) const PAGE_WORDS_MIN: usize = 7;
+/// Words at which an index page splits instead of growing.
+pub(crate) const PAGE_WORDS_SPLIT: usize = 896;
 /// Deepest split of the index directory: 2^20 pages.
 pub(crate) const INDEX_DEPTH_MAX: u8 = 20;
 /// Keys whose cells are prefetched together. It is more than the rows of one frame.
@@ -86,7 +86,7 @@ pub const UNPROVEN_REPLY_FACTOR: u64 = 3;
 /// The number of reset generations that every release can hold. Each limiter that an operator has
 /// reset has one, and each further reset raises it. This release holds at least [`MAX_TOMBSTONES`].
 /// spec: ord-6
-pub const MAX_ERAS: usize = 1_024;
+pub const MAX_GENERATIONS: usize = 1_024;
 /// Flags a member keeps, whether it knows the flag or not. spec: ord-6
 pub const MAX_FLAGS: usize = 1_024;
 /// Most registers of *former keys*, which have left a *lookup* (an operator's list, such as of
@@ -106,14 +106,14 @@ pub(crate) const MAX_BANS: usize = 65_536;
 /// The most manual bans and exemptions that a member stores. spec: ban-13
 pub(crate) const MAX_MANUAL: usize = 4 * gabion_rule::manual::ACTIVE_MAX;
 /// The size of the cache of per-key limits. spec: rep-26
-pub(crate) const KEY_LIMIT_SLOTS: usize = 16_384;
+pub(crate) const KEY_LIMIT_ENTRIES: usize = 16_384;
 /// The most keys whose denials a member offers to its peers. spec: ban-8
 pub(crate) const MAX_DENIED_KEYS: usize = 8_192;
 
 /// (limiter, origin) pairs whose rates are kept; further origins are counted as this member.
 pub(crate) const FLOWS_MAX: usize = 1 << 14;
 /// The length of the time intervals over which hit rates are measured.
-pub(crate) const FLOW_SLOT_NS: u64 = 100 * MS;
+pub(crate) const FLOW_INTERVAL_NS: u64 = 100 * MS;
 
 /// Non-urgent rows are flushed this long before the heartbeat expires, nanoseconds. The margin
 /// makes the heartbeat hold end to end, although each side's driver may sleep for 10 ms.
@@ -192,8 +192,8 @@ pub struct Tunables {
     pub origin_share_ppm: u32,
     /// Most origins (node, incarnation) known at once.
     pub max_origins: u16,
-    /// Most *shelves* held at once. A shelf has the cells of one limiter and epoch.
-    pub max_shelves: u32,
+    /// Most *epoch groups* held at once. An epoch group has the cells of one limiter and epoch.
+    pub max_epoch_groups: u32,
     /// Entries in the dirty log of published rows (4 bytes each); rounded up to a power of two.
     pub dirty_log_entries: u32,
     /// Most non-urgent rows that may wait; beyond that, they are flushed early. Values above 2,560
@@ -238,7 +238,7 @@ impl Default for Tunables {
             max_chunks: 24_000_000,
             origin_share_ppm: 500_000,
             max_origins: 4_096,
-            max_shelves: 8_192,
+            max_epoch_groups: 8_192,
             dirty_log_entries: 1 << 20,
             cold_queue_rows: 1 << 17,
             urgent_rows: 1 << 15,

@@ -12,21 +12,21 @@
 //! origin per 32 cells, from 4,096 to 60,000. All other capacities derive from the budget and the
 //! rules. `gabion_driver::memory_bound` computes the total for a member.
 //!
-//! A *cell* holds the counts of one limiter, epoch and key, a *shelf* holds the cells of one
+//! A *cell* holds the counts of one limiter, epoch and key, an *epoch group* holds the cells of one
 //! limiter and epoch, and a *chunk* holds two remote origins' counts of a cell. An *origin* is one
-//! run of a member, and a *digest* (`sum` in the code) is a running hash of one origin's counts on
-//! one shelf.
+//! run of a member, and a *digest* (`sum` in the code) is a running hash of one origin's counts in
+//! one epoch group.
 // defines: rep-14
 
 use crate::limits::{FUTURE_EPOCHS_MAX, GRACE_EPOCHS, MAX_TOMBSTONES, Tunables};
 
-/// Per cell: the record (30), index slots at their lowest load (14), queued totals (8).
+/// Per cell: the record (30), index words at their lowest load (14), queued totals (8).
 const CELL_BYTES: u64 = 52;
 /// Per pair of remote counts, page overhead included.
 const CHUNK_BYTES: u64 = 17;
-/// Per (limiter, epoch): the shelf, its smallest index, and entries in the ordered maps.
-const SHELF_BYTES: u64 = 640;
-/// Per digest of one origin on one shelf, spare vector capacity included.
+/// Per (limiter, epoch): the epoch group, its smallest index, and entries in the ordered maps.
+const GROUP_BYTES: u64 = 640;
+/// Per digest of one origin in one epoch group, spare vector capacity included.
 const SUM_BYTES: u64 = 60;
 /// Per limiter: its settings, wire name, usage counters and own hit rate.
 const LIMITER_BYTES: u64 = 384;
@@ -36,8 +36,8 @@ const ORIGINS_MAX: u32 = 60_000;
 const ORIGIN_BYTES: u64 = 96;
 /// A reset generation, a key reset and a retirement, each with its entry in the register log.
 const REGISTER_BYTES: u64 = 768;
-/// The assumed average number of origins per shelf, and of shelves per origin.
-pub(crate) const SUMS_PER_SHELF: u64 = 8;
+/// The assumed average number of origins per epoch group, and of epoch groups per origin.
+pub(crate) const SUMS_PER_GROUP: u64 = 8;
 /// Everything that does not grow with keys or rules: links, hit rates, origins, repairs,
 /// forwarding buffers and registers.
 const FIXED_BYTES: u64 = 12 << 20;
@@ -58,7 +58,7 @@ impl Tunables {
         self.max_cells = cells;
         // Two chunks per cell hold the average of four remote origins.
         self.max_chunks = cells.saturating_mul(2);
-        self.max_shelves = epochs.clamp(256, Tunables::most_shelves(cells));
+        self.max_epoch_groups = epochs.clamp(256, Tunables::most_groups(cells));
         self.max_origins = u16::try_from((cells / 32).min(ORIGINS_MAX))
             .unwrap_or(u16::MAX)
             .max(defaults.max_origins);
@@ -74,9 +74,9 @@ impl Tunables {
         self.max_chunks = self.max_cells;
     }
 
-    /// The most shelves that a cell budget allows, however many limiters there are.
-    pub(crate) fn most_shelves(cells: u32) -> u32 {
-        Tunables::default().max_shelves.max(cells / 4)
+    /// The most epoch groups that a cell budget allows, however many limiters there are.
+    pub(crate) fn most_groups(cells: u32) -> u32 {
+        Tunables::default().max_epoch_groups.max(cells / 4)
     }
 
     /// The most reset generations, key resets and retirements, each: one per 128 cells, and at
@@ -101,20 +101,20 @@ impl Tunables {
             + queues
             + CELL_BYTES * u64::from(self.max_cells)
             + CHUNK_BYTES * u64::from(self.max_chunks)
-            + SHELF_BYTES * u64::from(self.max_shelves)
+            + GROUP_BYTES * u64::from(self.max_epoch_groups)
             + SUM_BYTES * self.max_origin_sums()
             + ORIGIN_BYTES * u64::from(self.max_origins)
             + REGISTER_BYTES * (self.max_registers() - MAX_TOMBSTONES) as u64
             + LIMITER_BYTES * limiters as u64
     }
 
-    /// Most (limiter, epoch, origin) digests held at once. Room for every origin on every shelf
-    /// would be too much, so this assumes [`SUMS_PER_SHELF`], plus a share that grows with the
-    /// budget.
+    /// Most (limiter, epoch, origin) digests held at once. Room for every origin in every epoch
+    /// group would be too much, so this assumes [`SUMS_PER_GROUP`], plus a share that grows with
+    /// the budget.
     pub(crate) fn max_origin_sums(&self) -> u64 {
-        let shelves = u64::from(self.max_shelves);
+        let groups = u64::from(self.max_epoch_groups);
         let origins = u64::from(self.max_origins);
-        let typical = shelves + origins.min(Tunables::default().max_origins.into());
-        (shelves * origins).min(SUMS_PER_SHELF * typical + u64::from(self.max_chunks) / 8)
+        let typical = groups + origins.min(Tunables::default().max_origins.into());
+        (groups * origins).min(SUMS_PER_GROUP * typical + u64::from(self.max_chunks) / 8)
     }
 }

@@ -146,12 +146,12 @@ impl Outbox {
         }
         while let Some(id) = self.totals.pop_front() {
             cells.clear_flag(id, TOTAL_QUEUED);
-            // A cell's shelf gives its limiter and epoch. A cell that was evicted or has expired
-            // since it was queued has none.
-            let Some(shelf) = cells.shelf_of(id) else {
+            // A cell's epoch group gives its limiter and epoch. A cell that was evicted or has
+            // expired since it was queued has none.
+            let Some(group) = cells.group_of(id) else {
                 continue;
             };
-            let Some(s) = cells.shelf(shelf) else {
+            let Some(s) = cells.group(group) else {
                 continue;
             };
             let total = cells.remote_total(id);
@@ -191,11 +191,11 @@ mod tests {
             },
             &[spec],
         );
-        let shelf = cells.shelf_or_new(0, 1).unwrap();
+        let group = cells.group_or_new(0, 1).unwrap();
         let mut outbox = Outbox::new(100);
         for key in 0..2_000 {
             let id = cells
-                .find_or_insert(shelf, gabion_rule::Key::new(key, key), None, 1)
+                .find_or_insert(group, gabion_rule::Key::new(key, key), None, 1)
                 .unwrap();
             outbox.total_rose(&mut cells, id);
             assert!(outbox.totals.contains(&id) && outbox.totals.capacity() <= 200);

@@ -40,7 +40,7 @@
 //!   hits in a full table.
 //! - Clocks can differ. A hit counts in the window that the clock of the charging member shows.
 //! - A new owner computes a token bucket's debt from replicated history, which can forgive the
-//!   refill of one time slot.
+//!   refill of one interval.
 // defines: exa-15
 
 mod ask_id;

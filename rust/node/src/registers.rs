@@ -3,11 +3,11 @@
 //! An operator's command at one member, such as a reset, must take effect at all members. It is
 //! therefore written to a *register*, a named value that members pass on to each other.
 //!
-//! The registers are the limiters' reset generations (`era` in the code; raising one restarts a
-//! limiter's counters), flags, tombstones (key resets, bans and retirements), manual bans and
-//! exemptions, customers' names, and the keys that have left a lookup. Merging keeps the higher
-//! value, so the result does not depend on arrival order and needs no coordinator. The number of
-//! registers of each kind is bounded.
+//! The registers are the limiters' reset generations (`generation` in the code; raising one
+//! restarts a limiter's counters), flags, tombstones (key resets, bans and retirements), manual
+//! bans and exemptions, customers' names, and the keys that have left a lookup. Merging keeps the
+//! higher value, so the result does not depend on arrival order and needs no coordinator. The
+//! number of registers of each kind is bounded.
 //!
 //! # Replication
 //!
@@ -32,8 +32,8 @@ use gabion_rule::manual::Name as ManualName;
 use gabion_rule::{Key, Order, Share};
 use gabion_wire::limits::MAX_FLAG_VERSION;
 use gabion_wire::{
-    EraEntry, FlagEntry, FormerKey, FrameWriter, ManualBytes, ManualEntry, Tombstone, write_former,
-    write_names,
+    FlagEntry, FormerKey, FrameWriter, GenerationEntry, ManualBytes, ManualEntry, Tombstone,
+    write_former, write_names,
 };
 use thiserror::Error;
 
@@ -53,14 +53,14 @@ use tombstones::Expiry;
 pub(crate) use tombstones::Tombstones;
 
 /// The space that a frame reserves for one generation, for one flag, and for a section's head.
-const ERA_BYTES: usize = 12;
+const GENERATION_BYTES: usize = 12;
 const FLAG_BYTES: usize = 25;
 const SECTION_HEAD_BYTES: usize = 3;
 
 /// The registers that travel in one frame.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    eras: Vec<EraEntry>,
+    generations: Vec<GenerationEntry>,
     flags: Vec<FlagEntry>,
     /// Already encoded, as are `manual` (bans and exemptions) and `former` (keys that left a
     /// lookup).
@@ -88,18 +88,18 @@ impl Changes {
         let optional = optional.filter(|section| !section.is_empty());
         let optional_bytes: usize = optional.map(|bytes| SECTION_HEAD_BYTES + bytes.len()).sum();
         3 * SECTION_HEAD_BYTES
-            + ERA_BYTES * self.eras.len()
+            + GENERATION_BYTES * self.generations.len()
             + FLAG_BYTES * self.flags.len()
             + self.tombstones.len()
             + optional_bytes
     }
 
-    pub(crate) fn eras_and_flags(&self) -> usize {
-        self.eras.len() + self.flags.len()
+    pub(crate) fn generations_and_flags(&self) -> usize {
+        self.generations.len() + self.flags.len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.eras_and_flags() == 0
+        self.generations_and_flags() == 0
             && self.tombstones.is_empty()
             && self.manual.is_empty()
             && self.former.is_empty()
@@ -108,7 +108,7 @@ impl Changes {
 
     /// Writes the sections, and returns whether all of them fitted.
     pub(crate) fn write(&self, w: &mut FrameWriter<'_>) -> bool {
-        (self.eras.is_empty() || w.eras(&self.eras).is_ok())
+        (self.generations.is_empty() || w.generations(&self.generations).is_ok())
             && (self.flags.is_empty() || w.flags(&self.flags).is_ok())
             && (self.tombstones.is_empty() || w.tombstones(&self.tombstones).is_ok())
             && self.manual.write(w).is_ok()
@@ -120,7 +120,7 @@ impl Changes {
 /// Why a control command was rejected. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
-pub enum OrderError {
+pub enum ControlError {
     /// The limit on reset generations or flags has been reached.
     #[error(
         "this member cannot store more limiter resets or flags, so nothing was changed. Restart \
@@ -166,7 +166,7 @@ pub(crate) enum Merged {
 /// Identifies a register in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Name {
-    Era(u64),
+    Generation(u64),
     Flag(u64),
     Tombstone(Tombstone),
     Manual(ManualName),
@@ -176,9 +176,9 @@ enum Name {
 /// All registers of a member.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Registers {
-    max_eras: usize,
+    max_generations: usize,
     /// Each register's value and log position.
-    eras: BTreeMap<u64, (u32, u64)>,
+    generations: BTreeMap<u64, (u32, u64)>,
     flags: BTreeMap<u64, (FlagEntry, u64)>,
     tombstones: Tombstones,
     manual: ManualEntries,
@@ -200,14 +200,14 @@ impl Registers {
     /// With space for `max` reset generations, as many key resets and as many retirements.
     pub(crate) fn new(max: usize) -> Self {
         Registers {
-            max_eras: max,
+            max_generations: max,
             tombstones: Tombstones::new(max),
             ..Registers::default()
         }
     }
 
     pub(crate) fn set_capacity(&mut self, max: usize) {
-        self.max_eras = max;
+        self.max_generations = max;
         self.tombstones.max = max;
     }
 
@@ -229,21 +229,26 @@ impl Registers {
 
     /// The number of generations and flags. Other registers are not counted.
     pub(crate) fn len(&self) -> usize {
-        self.eras.len() + self.flags.len()
+        self.generations.len() + self.flags.len()
     }
 
-    pub(crate) fn era(&self, limiter: u64) -> u32 {
-        self.eras.get(&limiter).map_or(0, |(era, _)| *era)
+    pub(crate) fn generation(&self, limiter: u64) -> u32 {
+        self.generations
+            .get(&limiter)
+            .map_or(0, |(generation, _)| *generation)
     }
 
     pub(crate) fn flag(&self, flag: u64) -> Option<FlagEntry> {
         self.flags.get(&flag).map(|(entry, _)| *entry)
     }
 
-    pub(crate) fn eras(&self) -> impl Iterator<Item = EraEntry> + '_ {
-        self.eras
+    pub(crate) fn generations(&self) -> impl Iterator<Item = GenerationEntry> + '_ {
+        self.generations
             .iter()
-            .map(|(&limiter, &(era, _))| EraEntry { limiter, era })
+            .map(|(&limiter, &(generation, _))| GenerationEntry {
+                limiter,
+                generation,
+            })
     }
 
     pub(crate) fn flags(&self) -> impl Iterator<Item = FlagEntry> + '_ {
@@ -252,35 +257,38 @@ impl Registers {
 
     /// The next generation of a limiter: above the known one, and at least the clock, so that a
     /// member that has not learnt the current generation does not reuse an old one. spec: ord-3
-    pub(crate) fn next_era(&self, limiter: u64, now_s: u32) -> Result<u32, OrderError> {
-        let known = self.era(limiter);
-        let next = known.checked_add(1).ok_or(OrderError::Exhausted)?;
+    pub(crate) fn next_generation(&self, limiter: u64, now_s: u32) -> Result<u32, ControlError> {
+        let known = self.generation(limiter);
+        let next = known.checked_add(1).ok_or(ControlError::Exhausted)?;
         // Cap the clock, so that a wildly wrong one cannot exhaust the range. This is in 2097.
         Ok(next.max(now_s.min(u32::MAX - u32::MAX / 16)))
     }
 
     /// The next version of a flag, in the same way. spec: ord-5
-    pub(crate) fn next_version(&self, flag: u64, now_ms: u64) -> Result<u64, OrderError> {
+    pub(crate) fn next_version(&self, flag: u64, now_ms: u64) -> Result<u64, ControlError> {
         let known = self.flag(flag).map_or(0, |entry| entry.version);
         if known >= MAX_FLAG_VERSION {
-            return Err(OrderError::Exhausted);
+            return Err(ControlError::Exhausted);
         }
         Ok((known + 1).max(now_ms.min(MAX_FLAG_VERSION / 2)))
     }
 
     /// Keeps the higher generation. Every limiter starts at 0, which is not stored. spec: ord-4
-    pub(crate) fn merge_era(&mut self, entry: EraEntry) -> Merged {
-        let EraEntry { limiter, era } = entry;
-        let pos = match self.eras.get(&limiter) {
-            Some((known, _)) if *known == era => return Merged::Same,
-            Some((known, _)) if *known > era => return Merged::Older,
+    pub(crate) fn merge_generation(&mut self, entry: GenerationEntry) -> Merged {
+        let GenerationEntry {
+            limiter,
+            generation,
+        } = entry;
+        let pos = match self.generations.get(&limiter) {
+            Some((known, _)) if *known == generation => return Merged::Same,
+            Some((known, _)) if *known > generation => return Merged::Older,
             Some((_, pos)) => Some(*pos),
-            None if era == 0 => return Merged::Same,
-            None if self.eras.len() >= self.max_eras => return Merged::Refused,
+            None if generation == 0 => return Merged::Same,
+            None if self.generations.len() >= self.max_generations => return Merged::Refused,
             None => None,
         };
-        let pos = self.move_to_head(pos, Name::Era(limiter));
-        self.eras.insert(limiter, (era, pos));
+        let pos = self.move_to_head(pos, Name::Generation(limiter));
+        self.generations.insert(limiter, (generation, pos));
         Merged::Newer
     }
 
@@ -368,7 +376,7 @@ impl Registers {
             _ => self.head_before_bans = self.head,
         }
         match &name {
-            Name::Era(_)
+            Name::Generation(_)
             | Name::Flag(_)
             | Name::Manual(_)
             | Name::Tombstone(Tombstone::Reset(_)) => self.head_of_commands = self.head,
@@ -442,9 +450,9 @@ impl Registers {
             }
             end = *pos;
             match name {
-                Name::Era(limiter) => changes.eras.push(EraEntry {
+                Name::Generation(limiter) => changes.generations.push(GenerationEntry {
                     limiter: *limiter,
-                    era: self.era(*limiter),
+                    generation: self.generation(*limiter),
                 }),
                 Name::Flag(flag) => changes.flags.extend(self.flag(*flag)),
                 Name::Tombstone(tombstone) => tombstone.encode(&mut changes.tombstones),
@@ -468,9 +476,9 @@ impl Registers {
         self.log.range(cursor + 1..).filter_map(|(_, name)| {
             Some(match *name {
                 Name::Tombstone(_) | Name::Manual(_) | Name::Former(_) => return None,
-                Name::Era(limiter) => Order::Era {
+                Name::Generation(limiter) => Order::Era {
                     limiter,
-                    era: self.era(limiter),
+                    era: self.generation(limiter),
                 },
                 Name::Flag(flag) => Order::Flag {
                     flag,
@@ -491,10 +499,13 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::limits::MAX_ERAS;
+    use crate::limits::MAX_GENERATIONS;
 
-    fn era(limiter: u64, era: u32) -> EraEntry {
-        EraEntry { limiter, era }
+    fn generation(limiter: u64, generation: u32) -> GenerationEntry {
+        GenerationEntry {
+            limiter,
+            generation,
+        }
     }
 
     fn flag(flag: u64, version: u64, node: u64, percent: Option<u8>) -> FlagEntry {
@@ -514,20 +525,25 @@ mod tests {
             flag(1, 4, 9, Some(100)),
             flag(1, 5, 2, Some(0)),
         ];
-        let eras = [era(7, 3), era(7, 9), era(7, 1), era(8, 2)];
+        let generations = [
+            generation(7, 3),
+            generation(7, 9),
+            generation(7, 1),
+            generation(8, 2),
+        ];
         let mut ends = BTreeSet::new();
         for turn in 0..24usize {
             // Enumerate all permutations of four by factorial digits.
             let mut left: Vec<usize> = (0..4).collect();
-            let mut r = Registers::new(MAX_ERAS);
+            let mut r = Registers::new(MAX_GENERATIONS);
             for (i, base) in [(turn / 6, 4), (turn / 2 % 3, 3), (turn % 2, 2), (0, 1)] {
                 assert_eq!(left.len(), base);
                 let at = left.remove(i);
                 r.merge_flag(flags[at]);
-                r.merge_era(eras[at]);
+                r.merge_generation(generations[at]);
             }
             let value = |f: FlagEntry| (f.version, f.node, f.percent);
-            ends.insert((r.era(7), r.era(8), r.flag(1).map(value)));
+            ends.insert((r.generation(7), r.generation(8), r.flag(1).map(value)));
         }
         assert_eq!(ends.len(), 1, "{ends:?}");
         assert_eq!(ends.first(), Some(&(9, 2, Some((5, 2, Some(0))))));
@@ -535,42 +551,58 @@ mod tests {
 
     #[test]
     fn the_log_has_one_entry_per_register_and_a_cursor_sees_every_change() {
-        let mut r = Registers::new(MAX_ERAS);
-        assert_eq!(r.merge_era(era(1, 1)), Merged::Newer);
+        let mut r = Registers::new(MAX_GENERATIONS);
+        assert_eq!(r.merge_generation(generation(1, 1)), Merged::Newer);
         assert_eq!(r.merge_flag(flag(1, 1, 1, None)), Merged::Newer);
         let cursor = r.head();
         for n in 2..500 {
-            assert_eq!(r.merge_era(era(1, n)), Merged::Newer);
+            assert_eq!(r.merge_generation(generation(1, n)), Merged::Newer);
         }
-        assert_eq!(r.merge_era(era(1, 4)), Merged::Older);
-        assert_eq!(r.merge_era(era(1, 499)), Merged::Same);
+        assert_eq!(r.merge_generation(generation(1, 4)), Merged::Older);
+        assert_eq!(r.merge_generation(generation(1, 499)), Merged::Same);
         assert_eq!(r.len(), 2);
-        let (Changes { eras, flags, .. }, end) = r.changes_after(cursor, &|_| false);
-        assert_eq!((eras.as_slice(), flags.len()), (&[era(1, 499)][..], 0));
+        let (
+            Changes {
+                generations, flags, ..
+            },
+            end,
+        ) = r.changes_after(cursor, &|_| false);
+        assert_eq!(
+            (generations.as_slice(), flags.len()),
+            (&[generation(1, 499)][..], 0)
+        );
         assert!(!r.has_changes_after(end));
         assert_eq!(r.commands_after(0).count(), 2);
     }
 
     #[test]
     fn a_full_set_rejects_new_names_and_updates_known_ones() {
-        let names = MAX_ERAS as u64;
-        let mut r = Registers::new(MAX_ERAS);
+        let names = MAX_GENERATIONS as u64;
+        let mut r = Registers::new(MAX_GENERATIONS);
         for n in 0..names {
-            assert_eq!(r.merge_era(era(n, 1)), Merged::Newer);
+            assert_eq!(r.merge_generation(generation(n, 1)), Merged::Newer);
             assert_eq!(r.merge_flag(flag(n, 1, 1, None)), Merged::Newer);
         }
-        assert_eq!(r.merge_era(era(names, 1)), Merged::Refused);
+        assert_eq!(r.merge_generation(generation(names, 1)), Merged::Refused);
         assert_eq!(r.merge_flag(flag(names, 1, 1, None)), Merged::Refused);
-        assert_eq!(r.merge_era(era(3, 2)), Merged::Newer);
+        assert_eq!(r.merge_generation(generation(3, 2)), Merged::Newer);
         assert_eq!(r.merge_flag(flag(3, 2, 1, None)), Merged::Newer);
-        assert_eq!((r.eras().count(), r.flags().count()), (MAX_ERAS, MAX_FLAGS));
-        assert_eq!(r.len(), MAX_ERAS + MAX_FLAGS);
+        assert_eq!(
+            (r.generations().count(), r.flags().count()),
+            (MAX_GENERATIONS, MAX_FLAGS)
+        );
+        assert_eq!(r.len(), MAX_GENERATIONS + MAX_FLAGS);
         let mut seen = 0;
         let mut cursor = 0;
         while r.has_changes_after(cursor) {
-            let (Changes { eras, flags, .. }, end) = r.changes_after(cursor, &|_| false);
-            assert!(end > cursor && eras.len() + flags.len() <= REGISTERS_PER_FRAME);
-            seen += eras.len() + flags.len();
+            let (
+                Changes {
+                    generations, flags, ..
+                },
+                end,
+            ) = r.changes_after(cursor, &|_| false);
+            assert!(end > cursor && generations.len() + flags.len() <= REGISTERS_PER_FRAME);
+            seen += generations.len() + flags.len();
             cursor = end;
         }
         assert_eq!(seen, r.len());
@@ -578,19 +610,19 @@ mod tests {
 
     #[test]
     fn a_new_member_picks_a_generation_above_the_existing_one() {
-        let mut old = Registers::new(MAX_ERAS);
+        let mut old = Registers::new(MAX_GENERATIONS);
         for now in [100, 101, 101, 101] {
-            let next = old.next_era(1, now).unwrap();
-            assert_eq!(old.merge_era(era(1, next)), Merged::Newer);
+            let next = old.next_generation(1, now).unwrap();
+            assert_eq!(old.merge_generation(generation(1, next)), Merged::Newer);
         }
-        assert_eq!(old.era(1), 103);
-        let fresh = Registers::new(MAX_ERAS);
-        assert!(fresh.next_era(1, 200).unwrap() > old.era(1));
-        old.merge_era(era(1, u32::MAX));
-        assert_eq!(old.next_era(1, 300), Err(OrderError::Exhausted));
-        assert!(fresh.next_era(1, u32::MAX).unwrap() < u32::MAX);
+        assert_eq!(old.generation(1), 103);
+        let fresh = Registers::new(MAX_GENERATIONS);
+        assert!(fresh.next_generation(1, 200).unwrap() > old.generation(1));
+        old.merge_generation(generation(1, u32::MAX));
+        assert_eq!(old.next_generation(1, 300), Err(ControlError::Exhausted));
+        assert!(fresh.next_generation(1, u32::MAX).unwrap() < u32::MAX);
         old.merge_flag(flag(1, MAX_FLAG_VERSION, 1, None));
-        assert_eq!(old.next_version(1, 5), Err(OrderError::Exhausted));
+        assert_eq!(old.next_version(1, 5), Err(ControlError::Exhausted));
         assert_eq!(fresh.next_version(1, 5), Ok(5));
     }
 }

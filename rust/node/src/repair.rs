@@ -4,9 +4,10 @@
 //! partition, a full store, or the death of their *origin* (the run of a member that counted them).
 //! Repair takes three steps:
 //!
-//! 1. Members announce *digests*: the row count and hash of one origin's counts on one *shelf*, the
-//!    part of the store for one limiter and epoch (`digest`). With forwarding, in which rows travel
-//!    through random peers, they announce *whole* digests, which cover all origins (`entropy`).
+//! 1. Members announce *digests*: the row count and hash of one origin's counts in one *epoch
+//!    group*, the part of the store for one limiter and epoch (`digest`). With forwarding, in which
+//!    rows travel through random peers, they announce *whole* digests, which cover all origins
+//!    (`entropy`).
 //! 2. A member whose own digest differs queues a *repair* (`queue`). It splits the keys into
 //!    partitions of about 64 rows, and sends the peer its sum of row hashes for each partition.
 //! 3. The peer queues that request as a *job*, and replies with the rows of the partitions whose
@@ -29,7 +30,7 @@
 //! | The reply changed nothing | After 2 s, doubling to 128 s |
 //! | No reply | Five times after 50 ms, doubling; then within 4 s |
 //! | The peer's nonce changed | Unanswered requests are resent |
-//! | The shelf has lost counts to a full store | When there is space |
+//! | The epoch group has lost counts to a full store | When there is space |
 //! | The peer holds fewer rows | Six attempts, then only when its digest changes |
 // defines: rep-9
 
@@ -80,11 +81,11 @@ impl Repairer {
             Self::repair_ended(&ended, cx);
         }
         let due = self.repairs.links_with_requests(now).collect();
-        let started = self
-            .repairs
-            .start(Self::repair_slots(replication, cx), now, |link_id| {
-                membership.links().get(link_id)?.origin()
-            });
+        let started =
+            self.repairs
+                .start(Self::active_repairs_max(replication, cx), now, |link_id| {
+                    membership.links().get(link_id)?.origin()
+                });
         cx.stats.repairs_started += started;
         if started > 0 {
             // `due` caches when each link next has something to send, which has now changed.
@@ -95,7 +96,7 @@ impl Repairer {
 
     /// How many repairs may run. None run during a snapshot, the bulk copy that a joining member
     /// gets, since it delivers the same rows.
-    fn repair_slots(replication: &Replication, cx: &Context) -> usize {
+    fn active_repairs_max(replication: &Replication, cx: &Context) -> usize {
         if replication.is_catching_up() {
             0
         } else {
@@ -106,14 +107,15 @@ impl Repairer {
     /// After a snapshot, drops the queued repairs that it has made unnecessary. spec: rep-15
     pub(crate) fn drop_matching_repairs(&mut self, cx: &mut Context) {
         self.repairs.retain(|r| {
-            cx.cells.shelf_at(r.limiter, r.epoch).is_some_and(|shelf| {
+            cx.cells.group_at(r.limiter, r.epoch).is_some_and(|group| {
                 let matches = match r.origin {
                     // `ALL` stands in for the origin in a whole repair.
-                    ALL => cx.cells.whole_of(shelf, cx.me) == r.announced,
-                    origin => Self::held_digest(shelf, origin, cx) == Some(r.announced),
+                    ALL => cx.cells.whole_of(group, cx.me) == r.announced,
+                    origin => Self::held_digest(group, origin, cx) == Some(r.announced),
                 };
-                // A saturated shelf has lost counts to a full store, and would lose them again.
-                !matches && !cx.cells.is_saturated(shelf)
+                // A saturated epoch group has lost counts to a full store, and would lose them
+                // again.
+                !matches && !cx.cells.is_saturated(group)
             })
         });
         cx.due.invalidate();
@@ -131,10 +133,10 @@ impl Repairer {
         let Some(wait) = r.retry_ns(cx.t.repair_backoff_ns) else {
             return;
         };
-        let Some(shelf) = cx.cells.shelf_at(r.limiter, r.epoch) else {
+        let Some(group) = cx.cells.group_at(r.limiter, r.epoch) else {
             return;
         };
-        if let Some(backoff) = Self::backoff(shelf, r.origin, cx) {
+        if let Some(backoff) = Self::backoff(group, r.origin, cx) {
             // Later waits also start again near the base.
             backoff.doublings = backoff.doublings.min(1);
             backoff.next_ns = backoff.next_ns.min(now + wait);
@@ -149,7 +151,7 @@ impl Repairer {
         cx: &Context,
     ) -> Option<u64> {
         self.repairs.deadline_ns(
-            Self::repair_slots(replication, cx),
+            Self::active_repairs_max(replication, cx),
             cx.now.mono_ns,
             |link_id| membership.links().get(link_id)?.origin(),
         )
@@ -174,12 +176,12 @@ impl Repairer {
         let own = origin == cx.me;
         let idx = cx.cells.origins().find(origin);
         let whole = origin == ALL;
-        let sums = match cx.cells.shelf_at(limiter, epoch) {
-            Some(shelf) if whole => cx.cells.whole_sums(shelf, cx.me, bits, first, n as usize),
-            Some(shelf) if own || idx.is_some() => {
+        let sums = match cx.cells.group_at(limiter, epoch) {
+            Some(group) if whole => cx.cells.whole_sums(group, cx.me, bits, first, n as usize),
+            Some(group) if own || idx.is_some() => {
                 let which = if own { None } else { idx };
                 cx.cells
-                    .partition_sums(shelf, which, bits, first, n as usize)
+                    .partition_sums(group, which, bits, first, n as usize)
             }
             // This member holds nothing, so every partition that has rows at the peer will differ.
             _ => vec![0; n as usize],
@@ -237,10 +239,10 @@ impl Repairer {
         let own = scope.origin.is_none_or(|o| o == cx.me);
         let origin = if own { None } else { scope.origin };
         let kept = limiter
-            .and_then(|l| cx.cells.shelf_at(l, scope.epoch))
-            .is_some_and(|shelf| {
+            .and_then(|l| cx.cells.group_at(l, scope.epoch))
+            .is_some_and(|group| {
                 let idx = origin.and_then(|o| cx.cells.origins().find(o));
-                (own || idx.is_some()) && Self::digest_of(shelf, idx, cx).is_some()
+                (own || idx.is_some()) && Self::digest_of(group, idx, cx).is_some()
             });
         if membership.links().get(link_id).is_none() {
             return;
@@ -266,12 +268,12 @@ impl Repairer {
             .push_back(Job::new(limiter.unwrap_or(0), origin, request));
     }
 
-    /// The next (shelf, cell id, origin) to send for a job; `None` when the job is done.
+    /// The next (epoch group, cell id, origin) to send for a job; `None` when the job is done.
     ///
     /// The first call finds the partitions that differ. Their cells are then listed one partition
     /// at a time, so that a large reply needs little memory.
     fn job_next(job: &mut Job, cx: &Context) -> Option<(u32, u32, Option<u16>)> {
-        let shelf = cx.cells.shelf_at(job.limiter, job.epoch)?;
+        let group = cx.cells.group_at(job.limiter, job.epoch)?;
         let origin = match job.origin {
             None => None,
             Some(name) => Some(cx.cells.origins().find(name)?),
@@ -280,7 +282,7 @@ impl Repairer {
             let n = job.sums.len();
             let mine = cx
                 .cells
-                .partition_sums(shelf, origin, job.parts_log2, job.first, n);
+                .partition_sums(group, origin, job.parts_log2, job.first, n);
             let mut parts = job.differing(mine);
             parts.reverse();
             // They are popped from the end, and so go out in ascending order.
@@ -289,12 +291,12 @@ impl Repairer {
         loop {
             while let Some(id) = job.ids.pop() {
                 // An evicted cell's id may belong to another rule or epoch by now.
-                if cx.cells.shelf_of(id) == Some(shelf) {
-                    return Some((shelf, id, origin));
+                if cx.cells.group_of(id) == Some(group) {
+                    return Some((group, id, origin));
                 }
             }
             let part = job.differ.as_mut()?.pop()?;
-            job.ids = cx.cells.partition_ids(shelf, origin, job.parts_log2, part);
+            job.ids = cx.cells.partition_ids(group, origin, job.parts_log2, part);
         }
     }
 

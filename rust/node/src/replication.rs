@@ -152,8 +152,8 @@ mod tests {
         while let Some((link_id, event)) = membership.poll_event() {
             replication.on_link_event(link_id, &event, &membership);
         }
-        let (shelf, id) = own_count(5, &mut cx);
-        replication.queue(shelf, id, &mut forwarding, &mut cx);
+        let (group, id) = own_count(5, &mut cx);
+        replication.queue(group, id, &mut forwarding, &mut cx);
         replication.publish_all(&mut forwarding, &mut cx);
         let mut send = |replication: &mut Replication| {
             [0, 1].map(|link_id| {

@@ -8,27 +8,29 @@
 //! For a window, an epoch is one period of counting. If a key has 70 hits when it is reset, 70 are
 //! forgiven. After 5 more hits the replicated count is 75, of which 5 count against the limit.
 //!
-//! A token bucket is replayed from its history, which is stored in short periods called [`Slot`]s.
-//! Each slot has an epoch number of its own and holds one of two kinds of [`Record`]:
+//! A token bucket is replayed from its history, which is stored in short periods called
+//! [`Interval`]s. Each interval has an epoch number of its own and holds one of two kinds of
+//! [`Record`]:
 //!
-//! - Hits: how many one member admitted in the slot, and when the first arrived. A reset drops the
-//!   earliest, up to the forgiven amount. With 4 forgiven, records of 3 and 5 hits become one of 4.
+//! - Hits: how many one member admitted in the interval, and when the first arrived. A reset drops
+//!   the earliest, up to the forgiven amount. With 4 forgiven, records of 3 and 5 hits become one
+//!   of 4.
 //! - A checkpoint: the bucket's debt (tokens spent and not refilled), which stands in for older
 //!   hits. It counts only if it exceeds the forgiven amount. Otherwise it may predate the reset.
 //!
-//! Slots that ended before the reset are ignored altogether, so they need no tombstone.
+//! Intervals that ended before the reset are ignored altogether, so they need no tombstone.
 //!
-//! The store has a *cell* with all members' counts for each key and epoch, and a *shelf* for the
-//! cells of one limiter and epoch. A tombstone names its limiter by the *wire name*, an id that all
-//! members share.
+//! The store has a *cell* with all members' counts for each key and epoch, and an *epoch group* for
+//! the cells of one limiter and epoch. A tombstone names its limiter by the *wire name*, an id that
+//! all members share.
 
 use gabion_rule::{Key, RuleIdx};
 use gabion_wire::KeyReset;
 
+use crate::interval::{Interval, Record};
 use crate::limiters::Limiters;
 use crate::limits::{MS, SECOND};
 use crate::registers::Tombstones;
-use crate::slot::{Record, Slot};
 use crate::store::Cells;
 
 /// One key's counts and resets.
@@ -61,8 +63,8 @@ impl Counter<'_> {
         if self.tombstones.is_empty() {
             return None;
         }
-        // Only a token bucket has a `series`, which gives the width and rate of its slots. All its
-        // slots have one wire name, so any slot's epoch finds it.
+        // Only a token bucket has a `series`, which gives the width and rate of its intervals. All
+        // its intervals have one wire name, so any interval's epoch finds it.
         let series = self.limiters.series(self.limiter)?;
         let name = self.limiters.wire_name(self.limiter, series.epoch())?;
         let latest_plausible_ms = self.now_ns.saturating_add(SECOND) / MS;
@@ -75,8 +77,8 @@ impl Counter<'_> {
 
     /// Each epoch in which the key has counts, with the id of the cell that holds them.
     fn cells(&self) -> impl Iterator<Item = (u64, u32)> + '_ {
-        let shelves = self.cells.shelves_of(self.limiter);
-        shelves.filter_map(|(epoch, shelf)| Some((epoch, self.cells.find(shelf, self.key)?)))
+        let groups = self.cells.groups_of(self.limiter);
+        groups.filter_map(|(epoch, group)| Some((epoch, self.cells.find(group, self.key)?)))
     }
 
     /// Whether the key has counts in any epoch.
@@ -87,12 +89,12 @@ impl Counter<'_> {
     /// What a reset must forgive to cancel a cell, which holds all members' counts of the key in
     /// one epoch: all its hits, or its highest checkpoint.
     fn amount_to_forgive(&self, epoch: u64, id: u32) -> u64 {
-        let Some(slot) = Slot::of(epoch) else {
+        let Some(interval) = Interval::of(epoch) else {
             return self.cells.total(id);
         };
         let mut amount = 0;
         self.cells
-            .each_value(id, |value| match slot.decode(epoch, value) {
+            .each_value(id, |value| match interval.decode(epoch, value) {
                 Record::Hits { hits, .. } => amount += u64::from(hits),
                 Record::Checkpoint(debt) => amount = amount.max(debt),
             });
@@ -108,8 +110,8 @@ impl Counter<'_> {
         wanted: impl Fn(u64) -> bool,
         current: Option<u64>,
     ) -> Vec<KeyReset> {
-        // The tombstones must outlive every count that they cancel, including those of ended slots,
-        // which have no tombstone of their own.
+        // The tombstones must outlive every count that they cancel, including those of ended
+        // intervals, which have no tombstone of their own.
         let mut until_ms = 0;
         for epoch in self.cells().map(|(epoch, _)| epoch).chain(current) {
             let (_, expires_ns) = self.cells.deadlines_ns(self.limiter, epoch);
@@ -117,7 +119,7 @@ impl Counter<'_> {
         }
         let mut resets = Vec::new();
         for (epoch, id) in self.cells() {
-            if wanted(epoch) && !is_slot_ended_by(epoch, at_ms) {
+            if wanted(epoch) && !is_interval_ended_by(epoch, at_ms) {
                 let amount = self.amount_to_forgive(epoch, id);
                 resets.extend(self.tombstone(epoch, amount, at_ms, until_ms));
             }
@@ -164,43 +166,43 @@ impl Counter<'_> {
     /// The resets that invalidate the checkpoints computed before the reset at `at_ms` was known.
     /// Such a checkpoint can include debt that the reset has forgiven.
     pub(crate) fn void_checkpoints(&self, at_ms: u64) -> Vec<KeyReset> {
-        self.resets(at_ms, Slot::holds_checkpoints, None)
+        self.resets(at_ms, Interval::holds_checkpoints, None)
     }
 
     /// Calls `f` with the records of a token bucket that still count. Without a reset those are all
     /// records, and otherwise what the latest reset has not forgiven.
-    pub(crate) fn each_record(&self, f: &mut dyn FnMut(Slot, Record)) {
+    pub(crate) fn each_record(&self, f: &mut dyn FnMut(Interval, Record)) {
         let emptied_ns = self.emptied_ms().map(|ms| ms * MS);
         for (epoch, id) in self.cells() {
-            let Some(slot) = Slot::of(epoch) else {
+            let Some(interval) = Interval::of(epoch) else {
                 continue;
             };
             match emptied_ns {
                 None => self
                     .cells
-                    .each_value(id, |value| f(slot, slot.decode(epoch, value))),
-                Some(at_ns) if at_ns < slot.after_ns(1) => {
+                    .each_value(id, |value| f(interval, interval.decode(epoch, value))),
+                Some(at_ns) if at_ns < interval.after_ns(1) => {
                     let mut records = Vec::new();
                     self.cells
-                        .each_value(id, |value| records.push(slot.decode(epoch, value)));
+                        .each_value(id, |value| records.push(interval.decode(epoch, value)));
                     forgive(&mut records, self.forgiven(epoch), at_ns);
                     for record in records {
-                        f(slot, record);
+                        f(interval, record);
                     }
                 }
-                // The slot ended before the reset.
+                // The interval ended before the reset.
                 Some(_) => {}
             }
         }
     }
 }
 
-/// Whether `epoch` is a token bucket's slot that had ended by `at_ms`.
-fn is_slot_ended_by(epoch: u64, at_ms: u64) -> bool {
-    Slot::of(epoch).is_some_and(|slot| slot.after_ns(1) / MS <= at_ms)
+/// Whether `epoch` is a token bucket's interval that had ended by `at_ms`.
+fn is_interval_ended_by(epoch: u64, at_ms: u64) -> bool {
+    Interval::of(epoch).is_some_and(|interval| interval.after_ns(1) / MS <= at_ms)
 }
 
-/// Removes a slot's earliest `forgiven` hits, and dates the others no earlier than the reset.
+/// Removes an interval's earliest `forgiven` hits, and dates the others no earlier than the reset.
 /// Removes checkpoints that do not exceed `forgiven`.
 fn forgive(records: &mut Vec<Record>, mut forgiven: u64, at_ns: u64) {
     records.sort_unstable_by_key(|record| match record {

@@ -31,7 +31,7 @@ const EPOCH_BITS: u32 = 56;
 pub(crate) struct RetainedLimiter {
     /// Its name on the wire.
     pub(crate) name: u64,
-    /// 0 for a token bucket, whose slots state their own length.
+    /// 0 for a token bucket, whose intervals state their own length.
     pub(crate) epoch_ns: u64,
     /// How many epochs count at a time. With `epoch_ns`, it tells a member that lacks the limiter
     /// when its counts expire.

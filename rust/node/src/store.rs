@@ -8,16 +8,16 @@
 //!
 //! - A *cell* (29 bytes) holds one key's local count in one epoch, and the start of a linked list
 //!   of *chunks* (16 bytes), each with the counts of two remote origins.
-//! - A *shelf* indexes the cells of one limiter and epoch, which expire together. It also keeps a
-//!   running *digest* (row count and hash) per origin, which repair compares with a peer's.
+//! - An *epoch group* indexes the cells of one limiter and epoch, which expire together. It also
+//!   keeps a running *digest* (row count and hash) per origin, which repair compares with a peer's.
 //!
 //! A count only rises, until its cell expires or is evicted, or until compaction moves the count to
 //! another origin (see `archive`).
 //!
 //! # Capacity
 //!
-//! The cell budget caps the cells, the chunks, the origins and the shelves. All rules draw cells
-//! and chunks from two shared pools, so an idle rule holds none. When a pool is full, `evict`
+//! The cell budget caps the cells, the chunks, the origins and the epoch groups. All rules draw
+//! cells and chunks from two shared pools, so an idle rule holds none. When a pool is full, `evict`
 //! decides which count is lost. Rejections and evictions are logged and counted by cause, and they
 //! widen the over-admission bound that the rule reports.
 //!
@@ -36,6 +36,7 @@ mod archive;
 mod digest;
 mod evict;
 mod expiry;
+mod group;
 mod index;
 mod losses;
 pub(crate) mod origins;
@@ -44,21 +45,20 @@ mod prefetch;
 mod records;
 mod reload;
 mod retained;
-mod shelf;
 mod usage;
 
 use crate::api::LimiterSpec;
+use crate::interval::Interval;
 use crate::limits::Tunables;
 use crate::node::exports::LOSS_MARK;
-use crate::slot::Slot;
 use crate::store::origins::{NO_ORIGIN, OriginIdx, Origins};
 use archive::{Retired, Role};
 use evict::{Claim, Resource};
+pub(crate) use group::{Backoff, EpochGroup, OriginSum};
 use index::DroppedPages;
 use pool::Pool;
 use records::{CHAIN_END, CHAIN_MASK, Chunk};
 pub(crate) use records::{COLD, Cell, TOTAL_QUEUED, URGENT};
-pub(crate) use shelf::{Backoff, OriginSum, Shelf};
 use usage::Usage;
 
 /// Why a count was not stored. It stays with its origin, and repair offers it again later.
@@ -75,33 +75,33 @@ pub enum Refused {
         "too many current and past members have counts: the count was dropped; raise max_origins"
     )]
     Origins,
-    /// More (limiter, epoch) pairs than `max_shelves`.
+    /// More (limiter, epoch) pairs than `max_epoch_groups`.
     #[error("too many time buckets are in use: the count was dropped; raise max_shelves")]
-    Shelves,
+    EpochGroups,
 }
 
 /// An unused place for one origin's count in a cell's chain of chunks.
 #[derive(Clone, Copy)]
 struct Gap {
     chunk: u32,
-    slot: usize,
+    offset: usize,
 }
 
-/// The store. Shelves and cells are addressed by ids, which are reused after they are freed.
+/// The store. Epoch groups and cells are addressed by ids, which are reused after they are freed.
 #[derive(Debug, Default)]
 pub(crate) struct Cells {
-    /// Indexed by shelf id.
-    shelves: Vec<Option<Box<Shelf>>>,
-    free_shelves: Vec<u32>,
-    /// The shelf id of each (limiter, epoch).
+    /// Indexed by epoch group id.
+    groups: Vec<Option<Box<EpochGroup>>>,
+    free_groups: Vec<u32>,
+    /// The epoch group id of each (limiter, epoch).
     by_epoch: BTreeMap<(u16, u64), u32>,
-    /// Dropped shelves whose cells are still being freed. Their ids are not reused until that is
-    /// done, so a stale cell id never resolves to a new shelf.
+    /// Dropped epoch groups whose cells are still being freed. Their ids are not reused until that
+    /// is done, so a stale cell id never resolves to a new epoch group.
     dropped: VecDeque<(u32, DroppedPages)>,
-    /// Shelves that still count, ordered by the cluster time at which they stop.
+    /// Epoch groups that still count, ordered by the cluster time at which they stop.
     live: BTreeSet<(u64, u32)>,
-    /// Shelves that no longer count but are still kept (their grace period), by the cluster time at
-    /// which it ends.
+    /// Epoch groups that no longer count but are still kept (their grace period), by the cluster
+    /// time at which it ends.
     ended: BTreeSet<(u64, u32)>,
     /// Indexed by limiter. After the configured limiters come the *retained* ones: removed rules
     /// whose counts are kept in case they return.
@@ -113,7 +113,7 @@ pub(crate) struct Cells {
     sample_seed: u64,
     /// Cells evicted since [`Cells::take_evicted`] was last called.
     evicted: u64,
-    /// Published own counts and remote counts on all shelves that have not been dropped.
+    /// Published own counts and remote counts on all epoch groups that have not been dropped.
     counts: u64,
     cells: Pool<Cell>,
     chunks: Pool<Chunk>,
@@ -132,14 +132,15 @@ pub(crate) struct Cells {
     given_up: BTreeMap<u16, u64>,
     /// The cluster time of the last expiry.
     expired_ns: u64,
-    /// The number of cells on shelves that have not been dropped.
+    /// The number of cells on epoch groups that have not been dropped.
     count: u32,
     /// How many more per-origin digests may be created.
     sums_left: u64,
-    max_shelves: u32,
-    /// How many more shelves retained limiters may add to `max_shelves`.
-    spare_shelves: u32,
-    /// The number of rows on a shelf from which a remote origin is taken to be flooding the store.
+    max_epoch_groups: u32,
+    /// How many more epoch groups retained limiters may add to `max_epoch_groups`.
+    spare_groups: u32,
+    /// The number of rows in an epoch group from which a remote origin is taken to be flooding the
+    /// store.
     share: u32,
 }
 
@@ -184,93 +185,93 @@ impl Cells {
         self.cells.id_limit()
     }
 
-    pub(crate) fn shelf_at(&self, limiter: u16, epoch: u64) -> Option<u32> {
+    pub(crate) fn group_at(&self, limiter: u16, epoch: u64) -> Option<u32> {
         self.by_epoch.get(&(limiter, epoch)).copied()
     }
 
-    pub(crate) fn shelf(&self, shelf_id: u32) -> Option<&Shelf> {
-        self.shelves.get(shelf_id as usize)?.as_deref()
+    pub(crate) fn group(&self, group_id: u32) -> Option<&EpochGroup> {
+        self.groups.get(group_id as usize)?.as_deref()
     }
 
-    fn shelf_mut(&mut self, shelf_id: u32) -> Option<&mut Shelf> {
-        self.shelves.get_mut(shelf_id as usize)?.as_deref_mut()
+    fn group_mut(&mut self, group_id: u32) -> Option<&mut EpochGroup> {
+        self.groups.get_mut(group_id as usize)?.as_deref_mut()
     }
 
-    /// The epochs of a limiter with their shelves.
-    pub(crate) fn shelves_of(
+    /// The epochs of a limiter with their epoch groups.
+    pub(crate) fn groups_of(
         &self,
         limiter: u16,
     ) -> impl DoubleEndedIterator<Item = (u64, u32)> + '_ {
-        let shelves = self.by_epoch.range((limiter, 0)..=(limiter, u64::MAX));
-        shelves.map(|(&(_, epoch), &shelf_id)| (epoch, shelf_id))
+        let groups = self.by_epoch.range((limiter, 0)..=(limiter, u64::MAX));
+        groups.map(|(&(_, epoch), &group_id)| (epoch, group_id))
     }
 
-    /// The ids of a shelf's cells.
-    pub(crate) fn ids_on(&self, shelf: u32) -> Vec<u32> {
+    /// The ids of an epoch group's cells.
+    pub(crate) fn ids_on(&self, group: u32) -> Vec<u32> {
         // A split of the keys into 2^0 partitions has them all in partition 0.
-        self.whole_ids(shelf, 0, 0)
+        self.whole_ids(group, 0, 0)
     }
 
-    pub(crate) fn shelf_count(&self) -> usize {
+    pub(crate) fn group_count(&self) -> usize {
         self.by_epoch.len()
     }
 
-    /// The first shelf after a (limiter, epoch), for resumable scans.
-    pub(crate) fn shelf_after(&self, after: Option<(u16, u64)>) -> Option<(u32, &Shelf)> {
+    /// The first epoch group after a (limiter, epoch), for resumable scans.
+    pub(crate) fn group_after(&self, after: Option<(u16, u64)>) -> Option<(u32, &EpochGroup)> {
         use std::ops::Bound::{Excluded, Unbounded};
         let low = after.map_or(Unbounded, Excluded);
-        let (_, shelf_id) = self.by_epoch.range((low, Unbounded)).next()?;
-        Some((*shelf_id, self.shelf(*shelf_id)?))
+        let (_, group_id) = self.by_epoch.range((low, Unbounded)).next()?;
+        Some((*group_id, self.group(*group_id)?))
     }
 
-    /// The shelf of a limiter and epoch, which is created if necessary.
+    /// The epoch group of a limiter and epoch, which is created if necessary.
     ///
-    /// When all shelves are in use, an epoch that has ended is dropped first, and then an epoch of
-    /// a limiter that is no longer configured.
-    pub(crate) fn shelf_or_new(&mut self, limiter: u16, epoch: u64) -> Result<u32, Refused> {
-        if let Some(shelf_id) = self.shelf_at(limiter, epoch) {
-            return Ok(shelf_id);
+    /// When all epoch groups are in use, an epoch that has ended is dropped first, and then an
+    /// epoch of a limiter that is no longer configured.
+    pub(crate) fn group_or_new(&mut self, limiter: u16, epoch: u64) -> Result<u32, Refused> {
+        if let Some(group_id) = self.group_at(limiter, epoch) {
+            return Ok(group_id);
         }
-        let is_full = self.by_epoch.len() >= self.max_shelves as usize;
+        let is_full = self.by_epoch.len() >= self.max_epoch_groups as usize;
         // The epoch has ended and only usage exports would read it, so it must displace nothing.
         if is_full && self.is_expendable(limiter, epoch) {
             self.give_up(limiter, epoch);
-            return Err(Refused::Shelves);
+            return Err(Refused::EpochGroups);
         }
         if is_full
             // `true` allows the limiter's own previous period to go, if it is shorter than a day.
-            && !self.drop_ended_shelf(limiter, epoch, true)
-            && !self.drop_retained_shelf_for(limiter)
+            && !self.drop_ended_group(limiter, epoch, true)
+            && !self.drop_retained_group_for(limiter)
         {
             self.note_loss(limiter, epoch);
-            return Err(Refused::Shelves);
+            return Err(Refused::EpochGroups);
         }
-        // Retirements that are known already apply to the new shelf: they decide which archive it
-        // accepts, and whether this member's own counts are part of that.
+        // Retirements that are known already apply to the new epoch group: they decide which
+        // archive it accepts, and whether this member's own counts are part of that.
         let (archive, own_role) = self.retired.summary(self.span_ms(limiter, epoch));
-        let shelf = Shelf {
+        let group = EpochGroup {
             limiter,
             archive,
             own_role,
             epoch,
-            ..Shelf::default()
+            ..EpochGroup::default()
         };
-        let shelf_id = match self.free_shelves.pop() {
-            Some(shelf_id) => shelf_id,
+        let group_id = match self.free_groups.pop() {
+            Some(group_id) => group_id,
             None => {
-                self.shelves.push(None);
-                u32::try_from(self.shelves.len() - 1).map_err(|_| Refused::Shelves)?
+                self.groups.push(None);
+                u32::try_from(self.groups.len() - 1).map_err(|_| Refused::EpochGroups)?
             }
         };
-        self.shelves[shelf_id as usize] = Some(Box::new(shelf));
+        self.groups[group_id as usize] = Some(Box::new(group));
         let (end_ns, _) = self.deadlines_ns(limiter, epoch);
-        self.live.insert((end_ns, shelf_id));
-        self.by_epoch.insert((limiter, epoch), shelf_id);
-        Ok(shelf_id)
+        self.live.insert((end_ns, group_id));
+        self.by_epoch.insert((limiter, epoch), group_id);
+        Ok(group_id)
     }
 
-    pub(crate) fn find(&self, shelf: u32, key: Key) -> Option<u32> {
-        self.shelf(shelf)?
+    pub(crate) fn find(&self, group: u32, key: Key) -> Option<u32> {
+        self.group(group)?
             .index
             .find(key, &|id| self.cells.get(id).key())
     }
@@ -279,12 +280,12 @@ impl Cells {
     /// Those two only decide what a full store evicts. The caller stores the count.
     pub(crate) fn find_or_insert(
         &mut self,
-        shelf: u32,
+        group: u32,
         key: Key,
         origin: Option<OriginIdx>,
         count: u32,
     ) -> Result<u32, Refused> {
-        if let Some(id) = self.find(shelf, key) {
+        if let Some(id) = self.find(group, key) {
             return Ok(id);
         }
         // The loss mark is a reserved key which tells peers that this epoch lacks counts. It is
@@ -297,18 +298,18 @@ impl Cells {
         self.ensure_capacity(
             Resource::Cell,
             Claim {
-                shelf,
+                group,
                 cell: None,
                 origin,
                 count,
             },
         )?;
-        let Some(Some(s)) = self.shelves.get_mut(shelf as usize) else {
-            return Err(Refused::Shelves);
+        let Some(Some(s)) = self.groups.get_mut(group as usize) else {
+            return Err(Refused::EpochGroups);
         };
         let cell = Cell {
             key: key.to_bytes(),
-            shelf,
+            group,
             ..Cell::default()
         };
         let id = self.cells.insert(cell).ok_or(Refused::Full)?;
@@ -320,10 +321,10 @@ impl Cells {
         Ok(id)
     }
 
-    /// The shelf of a cell; `None` when the cell is gone. Ids are reused, so code that keeps one
-    /// across calls must look up its shelf again.
-    pub(crate) fn shelf_of(&self, id: u32) -> Option<u32> {
-        Some(self.cell(id).shelf).filter(|shelf_id| self.shelf(*shelf_id).is_some())
+    /// The epoch group of a cell; `None` when the cell is gone. Ids are reused, so code that keeps
+    /// one across calls must look up its epoch group again.
+    pub(crate) fn group_of(&self, id: u32) -> Option<u32> {
+        Some(self.cell(id).group).filter(|group_id| self.group(*group_id).is_some())
     }
 
     pub(crate) fn cell(&self, id: u32) -> Cell {
@@ -361,7 +362,7 @@ impl Cells {
     /// and digests use only published counts, so a digest describes exactly what peers are sent,
     /// even while a hot key's local count keeps rising.
     // defines: rep-4
-    pub(crate) fn publish(&mut self, shelf: u32, id: u32, pos: u64) {
+    pub(crate) fn publish(&mut self, group: u32, id: u32, pos: u64) {
         let Some(c) = self.cells.get_mut(id) else {
             return;
         };
@@ -370,7 +371,7 @@ impl Cells {
         let new = c.own;
         c.emitted = new;
         c.pos = low_byte(pos);
-        if let Some(s) = self.shelf_mut(shelf) {
+        if let Some(s) = self.group_mut(group) {
             s.own_sum = move_sum(s.own_sum, key, old, new);
             if old == 0 && new > 0 {
                 s.own_rows += 1;
@@ -382,7 +383,7 @@ impl Cells {
     /// Merges one origin's count by maximum, and returns the increase. spec: rep-1
     pub(crate) fn raise_remote(
         &mut self,
-        shelf: u32,
+        group: u32,
         id: u32,
         origin: OriginIdx,
         count: u32,
@@ -394,53 +395,56 @@ impl Cells {
             let Some(chunk) = self.chunks.get_mut(next) else {
                 break;
             };
-            for slot in 0..2 {
-                if chunk.origin[slot] == origin {
-                    let old = chunk.count[slot];
+            for offset in 0..2 {
+                if chunk.origin[offset] == origin {
+                    let old = chunk.count[offset];
                     if count <= old {
                         return Ok(0);
                     }
-                    chunk.count[slot] = count;
-                    self.account(shelf, origin, cell.key(), old, count);
+                    chunk.count[offset] = count;
+                    self.account(group, origin, cell.key(), old, count);
                     return Ok(count - old);
                 }
-                if chunk.origin[slot] == NO_ORIGIN && gap.is_none() {
-                    gap = Some(Gap { chunk: next, slot });
+                if chunk.origin[offset] == NO_ORIGIN && gap.is_none() {
+                    gap = Some(Gap {
+                        chunk: next,
+                        offset,
+                    });
                 }
             }
             next = chunk.next;
         }
-        self.add_origin(shelf, id, gap, origin, count)?;
-        self.account(shelf, origin, cell.key(), 0, count);
+        self.add_origin(group, id, gap, origin, count)?;
+        self.account(group, origin, cell.key(), 0, count);
         Ok(count)
     }
 
-    /// Adds an origin's first count to a cell, in the free slot `gap` or else in a new chunk.
+    /// Adds an origin's first count to a cell, in the free offset `gap` or else in a new chunk.
     fn add_origin(
         &mut self,
-        shelf: u32,
+        group: u32,
         id: u32,
         gap: Option<Gap>,
         origin: OriginIdx,
         count: u32,
     ) -> Result<(), Refused> {
         // A count that no digest covers could not be repaired, so the digest is created first.
-        if self.sum_of(shelf, origin).is_none() {
-            self.note_loss_on(shelf);
+        if self.sum_of(group, origin).is_none() {
+            self.note_loss_on(group);
             return Err(Refused::Origins);
         }
-        let Gap { chunk, slot } = match gap {
-            Some(free_slot) => free_slot,
+        let Gap { chunk, offset } = match gap {
+            Some(free_gap) => free_gap,
             None => {
                 let claim = Claim {
-                    shelf,
+                    group,
                     cell: Some(id),
                     origin: Some(origin),
                     count,
                 };
                 self.ensure_capacity(Resource::Chunk, claim)?;
-                let Some(Some(s)) = self.shelves.get_mut(shelf as usize) else {
-                    return Err(Refused::Shelves);
+                let Some(Some(s)) = self.groups.get_mut(group as usize) else {
+                    return Err(Refused::EpochGroups);
                 };
                 let cell = self.cells.get_mut(id).ok_or(Refused::Full)?;
                 let chunk = Chunk {
@@ -453,20 +457,20 @@ impl Cells {
                 self.chunk_usage.add(s.limiter);
                 Gap {
                     chunk: new,
-                    slot: 0,
+                    offset: 0,
                 }
             }
         };
         if let Some(chunk) = self.chunks.get_mut(chunk) {
-            chunk.origin[slot] = origin;
-            chunk.count[slot] = count;
+            chunk.origin[offset] = origin;
+            chunk.count[offset] = count;
         }
         Ok(())
     }
 
     /// Updates an origin's digest for a changed count.
-    fn account(&mut self, shelf: u32, origin: OriginIdx, key: Key, old: u32, new: u32) {
-        if let Some(s) = self.sum_of(shelf, origin) {
+    fn account(&mut self, group: u32, origin: OriginIdx, key: Key, old: u32, new: u32) {
+        if let Some(s) = self.sum_of(group, origin) {
             s.sum = move_sum(s.sum, key, old, new);
             if old == 0 {
                 s.rows += 1;
@@ -475,20 +479,20 @@ impl Cells {
         }
     }
 
-    /// An origin's digest on a shelf, created if necessary.
-    pub(crate) fn sum_of(&mut self, shelf: u32, origin: OriginIdx) -> Option<&mut OriginSum> {
-        let s = self.shelf(shelf)?;
+    /// An origin's digest in an epoch group, created if necessary.
+    pub(crate) fn sum_of(&mut self, group: u32, origin: OriginIdx) -> Option<&mut OriginSum> {
+        let s = self.group(group)?;
         let i = match s.origins.binary_search_by_key(&origin, |o| o.origin) {
             Ok(i) => i,
             Err(i) => {
                 let role = self.role_on(s, origin);
                 self.sums_left = self.sums_left.checked_sub(1)?;
-                let s = self.shelves[shelf as usize].as_mut()?;
-                // Every shelf has such a list, so it grows by a quarter instead of doubling.
+                let s = self.groups[group as usize].as_mut()?;
+                // Every epoch group has such a list, so it grows by a quarter instead of doubling.
                 if s.origins.len() == s.origins.capacity() {
                     s.origins.reserve_exact(s.origins.len() / 4 + 1);
                 }
-                // The origin's index must not be reused while this shelf refers to it.
+                // The origin's index must not be reused while this epoch group refers to it.
                 self.origins.hold(origin);
                 // A retired origin's counts may be in the archive already. See `remote_total`.
                 s.has_late_counts |= role == Role::Retired;
@@ -503,12 +507,12 @@ impl Cells {
                 i
             }
         };
-        self.shelf_mut(shelf)?.origins.get_mut(i)
+        self.group_mut(group)?.origins.get_mut(i)
     }
 
-    /// Calls `f` with one origin's digest on every shelf.
+    /// Calls `f` with one origin's digest in every epoch group.
     pub(crate) fn each_sum(&mut self, origin: OriginIdx, f: &mut dyn FnMut(&mut OriginSum)) {
-        for s in self.shelves.iter_mut().flatten() {
+        for s in self.groups.iter_mut().flatten() {
             if let Some(sum) = s.origin_mut(origin) {
                 f(sum);
             }
@@ -523,13 +527,13 @@ impl Cells {
     /// Sum of all origins but this incarnation.
     pub(crate) fn remote_total(&self, id: u32) -> u64 {
         // Some of these counts may be in the archive as well, and must not be added twice. The
-        // counts of a token bucket's time slot (`Slot`) also encode a time, and are read through
+        // counts of a token bucket's interval (`Interval`) also encode a time, and are read through
         // `each_value` instead.
-        if let Some(shelf) = self.shelf(self.cell(id).shelf)
-            && shelf.overlaps_archive()
-            && Slot::of(shelf.epoch).is_none()
+        if let Some(group) = self.group(self.cell(id).group)
+            && group.overlaps_archive()
+            && Interval::of(group.epoch).is_none()
         {
-            return self.compacted_total(shelf, id);
+            return self.compacted_total(group, id);
         }
         let mut total = 0u64;
         self.each_origin(id, &mut |_, count| total += u64::from(count));
@@ -552,9 +556,9 @@ impl Cells {
         let mut next = self.cells.get(id).chain & CHAIN_MASK;
         while next != CHAIN_END {
             let chunk = self.chunks.get(next);
-            for slot in 0..2 {
-                if chunk.origin[slot] != NO_ORIGIN {
-                    f(chunk.origin[slot], chunk.count[slot]);
+            for offset in 0..2 {
+                if chunk.origin[offset] != NO_ORIGIN {
+                    f(chunk.origin[offset], chunk.count[offset]);
                 }
             }
             next = chunk.next;
@@ -571,7 +575,7 @@ impl Cells {
 
     /// Bytes held by cells, chunks and indexes.
     pub(crate) fn bytes(&self) -> usize {
-        let indexes: usize = self.shelves.iter().flatten().map(|s| s.index.bytes()).sum();
+        let indexes: usize = self.groups.iter().flatten().map(|s| s.index.bytes()).sum();
         indexes + self.cells.bytes() + self.chunks.bytes()
     }
 }

@@ -50,13 +50,13 @@ pub(crate) fn connected(peers: u16) -> (Membership, Context) {
     (membership, cx)
 }
 
-/// Stores an unpublished own count, and returns its shelf and cell.
+/// Stores an unpublished own count, and returns its epoch group and cell.
 pub(crate) fn own_count(count: u32, cx: &mut Context) -> (u32, u32) {
-    let shelf = cx.cells.shelf_or_new(0, 0).unwrap();
+    let group = cx.cells.group_or_new(0, 0).unwrap();
     let id = cx
         .cells
-        .find_or_insert(shelf, Key::new(1, 1), None, count)
+        .find_or_insert(group, Key::new(1, 1), None, count)
         .unwrap();
     cx.cells.raise_own(id, count);
-    (shelf, id)
+    (group, id)
 }

@@ -231,9 +231,9 @@ impl RowHistory {
     pub(crate) fn has_visited(&self, row: &DirtyRow) -> bool {
         let rule = self.rules.get(usize::from(row.rule));
         let pool = rule.and_then(|rule| self.rules.get(usize::from(rule.pool)));
-        let slot = row.row as usize;
-        let page = pool.and_then(|pool| pool.pages.get(slot / PAGE_TAGS)?.as_ref());
-        page.is_some_and(|page| page[slot % PAGE_TAGS] == tag_of(row.generation, row.key))
+        let line_index = row.row as usize;
+        let page = pool.and_then(|pool| pool.pages.get(line_index / PAGE_TAGS)?.as_ref());
+        page.is_some_and(|page| page[line_index % PAGE_TAGS] == tag_of(row.generation, row.key))
     }
 
     /// Records what `row` holds now, and returns how that changed.

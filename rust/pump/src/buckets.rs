@@ -6,7 +6,7 @@
 //!
 //! A bucket's *debt* (the table's *level*) is the tokens that are spent and not yet refilled. A
 //! plain total cannot give it, because it depends on when the hits came. So members replicate a
-//! *history*: each one's hits per key and *slot* of time, with the time of the first.
+//! *history*: each one's hits per key and *interval*, with the time of the first.
 //! [`Buckets::absorb`] passes (*announces*) the local hits to the node. [`Buckets::replay`]
 //! computes the debt from all members' history, and raises the key's row to it. Debts are in
 //! *ticks* of the bucket's clock; one hit is `1 << tick_shift` ticks.
@@ -14,10 +14,10 @@
 //! A row that was evicted starts from zero again. The hits that it had announced are kept as the
 //! key's *base*, and are added to what the new row counts.
 //!
-//! Slots expire. A *checkpoint* records a lower bound on the debt at the end of a slot, so that the
-//! debt survives the hits that caused it. `history` replays a key and writes its checkpoints,
-//! `lone` skips replays that would change nothing, and `carried` keeps debts over a change of rate.
-//! spec: bkt-3, bkt-4, bkt-5
+//! Intervals expire. A *checkpoint* records a lower bound on the debt at the end of an interval, so
+//! that the debt survives the hits that caused it. `history` replays a key and writes its
+//! checkpoints, `lone` skips replays that would change nothing, and `carried` keeps debts over a
+//! change of rate. spec: bkt-3, bkt-4, bkt-5
 //!
 //! When a reload changes a rate, a *marker* in the history records the time (see `rates`). Whenever
 //! rows may disagree with the history, as after a late marker, a *rescan* replays all of them.
@@ -33,7 +33,7 @@ mod lone;
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_admit::GcraPlan;
-use gabion_node::{Node, Now, Record, Renumbering, Slot};
+use gabion_node::{Interval, Node, Now, Record, Renumbering};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::{DirtyRow, SubSpec};
 
@@ -58,10 +58,11 @@ pub(crate) struct Member<'m, T: ?Sized> {
 struct Bucket {
     /// The bucket's rate and burst, and the conversion between time and ticks.
     plan: GcraPlan,
-    /// The width and rate of the slots that this member writes.
-    series: Slot,
-    /// Wider slots for checkpoints, if a debt can outlast the slots of `series`. spec: bkt-11
-    long: Option<Slot>,
+    /// The width and rate of the intervals that this member writes.
+    series: Interval,
+    /// Wider intervals for checkpoints, if a debt can outlast the intervals of `series`.
+    /// spec: bkt-11
+    long: Option<Interval>,
 }
 
 impl Bucket {
@@ -71,20 +72,20 @@ impl Bucket {
         if spec.identity == LOCAL {
             return None;
         }
-        // `series` is only a pattern. `series.at(time)` gives the actual slot around a time.
-        let series = Slot {
+        // `series` is only a pattern. `series.at(time)` gives the actual interval around a time.
+        let series = Interval {
             start_ns: 0,
-            width_ns: plan.in_slots().epoch_ns(),
+            width_ns: plan.in_intervals().epoch_ns(),
             rate: rate_code(&plan),
         };
         let long = plan
-            .long_slot_ns()
-            .map(|width_ns| Slot { width_ns, ..series });
+            .long_interval_ns()
+            .map(|width_ns| Interval { width_ns, ..series });
         Some(Bucket { plan, series, long })
     }
 
-    /// This member's rate, in the widest slots that it writes.
-    fn widest(&self) -> Slot {
+    /// This member's rate, in the widest intervals that it writes.
+    fn widest(&self) -> Interval {
         self.long.unwrap_or(self.series)
     }
 
@@ -176,7 +177,7 @@ impl CatchUp {
 pub(crate) struct Buckets {
     /// The token buckets that members share.
     rules: BTreeMap<RuleIdx, Bucket>,
-    /// Local hits of a key's earlier rows, by the start of their slot.
+    /// Local hits of a key's earlier rows, by the start of their interval.
     bases: Bases,
     /// Keys to replay again at a cluster time. Keys that do not fit are left to the *scrub*, the
     /// pump's periodic scan of all rows.
@@ -258,21 +259,21 @@ impl Buckets {
     }
 
     /// The arguments of [`Node::name_bucket`] for each rule: its index, its lineage, which names
-    /// its history on the wire, and the width and rate of its slots.
-    pub(crate) fn names(&self) -> impl Iterator<Item = (RuleIdx, u64, Slot)> + '_ {
+    /// its history on the wire, and the width and rate of its intervals.
+    pub(crate) fn names(&self) -> impl Iterator<Item = (RuleIdx, u64, Interval)> + '_ {
         let all = self.rules.iter();
         all.map(|(rule, bucket)| (*rule, bucket.plan.lineage(), bucket.series))
     }
 
     /// Takes the rules and capacities of `new`. A carried debt is in its bucket's ticks, so it
-    /// stays only if the bucket is unchanged. A base belongs to a slot, so it stays if the width
-    /// and rate of the slots are unchanged.
+    /// stays only if the bucket is unchanged. A base belongs to an interval, so it stays if the
+    /// width and rate of the intervals are unchanged.
     pub(crate) fn reload(&mut self, new: Buckets, renumbering: &Renumbering, now: Now) {
         let mut old = std::mem::replace(&mut self.rules, new.rules);
         renumbering.map(&mut old, |rule| rule);
         let mut changed = Vec::new();
         let mut unchanged = BTreeSet::new();
-        let mut same_slots = BTreeSet::new();
+        let mut same_intervals = BTreeSet::new();
         for (&rule, bucket) in &self.rules {
             let before = old.get(&rule);
             if before == Some(bucket) {
@@ -281,7 +282,7 @@ impl Buckets {
                 changed.push(rule);
             }
             if before.is_some_and(|before| before.series == bucket.series) {
-                same_slots.insert(rule);
+                same_intervals.insert(rule);
             }
         }
         self.rates.reload(renumbering, &changed, now);
@@ -289,7 +290,7 @@ impl Buckets {
             .renumber(renumbering, |rule| unchanged.contains(&rule));
         self.bases.renumber(
             renumbering,
-            |rule| same_slots.contains(&rule),
+            |rule| same_intervals.contains(&rule),
             new.bases.max(),
         );
         self.timers_max = new.timers_max;
@@ -317,11 +318,11 @@ impl Buckets {
     /// Announces a row's local hits, and returns whether any were new to the node. `claimed` means
     /// that the row started from zero since the last visit. spec: pmp-2, pmp-12
     ///
-    /// For each slot of the row, `known` is the count that the node already has from this member.
-    /// The new count is the base plus the row's hits, and `raised` records whether any count rose.
-    /// A slot that is older than the `Slot::LIVE` slots of a history is skipped. New refunds are
-    /// sent urgently (`hurry_refund`), since a late refund denies a client that is within its
-    /// limit.
+    /// For each interval of the row, `known` is the count that the node already has from this
+    /// member. The new count is the base plus the row's hits, and `raised` records whether any
+    /// count rose. An interval that is older than the `Interval::LIVE` intervals of a history is
+    /// skipped. New refunds are sent urgently (`hurry_refund`), since a late refund denies a client
+    /// that is within its limit.
     ///
     /// If the key has refunds, its debt is also computed before the new hits are recorded, so that
     /// `add_to_refunded_debt` can check that they have added to it. A *seed* is a temporary row
@@ -345,46 +346,51 @@ impl Buckets {
         let mut rebased = false;
         let refunded_debt = self.refunded_debt(m, rule, key);
         let mut new_hits = 0;
-        for (first_ns, hits) in row.slots() {
-            let slot = series.at(first_ns);
-            if slot.after_ns(Slot::LIVE) <= now_ns {
+        for (first_ns, hits) in row.intervals() {
+            let interval = series.at(first_ns);
+            if interval.after_ns(Interval::LIVE) <= now_ns {
                 continue;
             }
-            let (known, known_first_ns) = m.node.own_hits(rule, key, slot).unwrap_or((0, first_ns));
-            let mut base = self.bases.get(rule, slot.start_ns, key);
+            let (known, known_first_ns) = m
+                .node
+                .own_hits(rule, key, interval)
+                .unwrap_or((0, first_ns));
+            let mut base = self.bases.get(rule, interval.start_ns, key);
             // The base is the announced hits that this row lacks. A new row lacks all of them.
             let least = if claimed {
                 known
             } else {
                 known.saturating_sub(hits)
             };
-            if least > base && self.bases.set(rule, slot.start_ns, key, least) {
+            if least > base && self.bases.set(rule, interval.start_ns, key, least) {
                 base = least;
                 rebased = true;
             }
             // The node may have evicted its record of when the base's hits came. They are then
-            // dated at the start of the slot, which can forgive debt but invents none.
+            // dated at the start of the interval, which can forgive debt but invents none.
             let undated = base > 0 && known == 0;
             let first_ns = if undated {
-                slot.start_ns
+                interval.start_ns
             } else {
                 first_ns.min(known_first_ns)
             };
             let hits = base.saturating_add(hits);
             new_hits += u64::from(hits.saturating_sub(known));
             let record = Record::Hits { hits, first_ns };
-            raised |= m.node.record(rule, key, slot, record, m.now);
+            raised |= m.node.record(rule, key, interval, record, m.now);
             if raised && m.table.has_refunds(rule) {
-                m.node.hurry_refund(rule, key, slot.epoch());
+                m.node.hurry_refund(rule, key, interval.epoch());
             }
         }
         if raised && let Some(before) = refunded_debt {
             self.add_to_refunded_debt(m, rule, key, before, new_hits);
         }
-        // If the row has no hits in the current slot, any announced ones are from an earlier row,
-        // or precede a change of rate. They become the base for the row's next hits.
+        // If the row has no hits in the current interval, any announced ones are from an earlier
+        // row, or precede a change of rate. They become the base for the row's next hits.
         let current = series.at(now_ns);
-        if !row.slots().any(|(at_ns, _)| series.at(at_ns) == current)
+        if !row
+            .intervals()
+            .any(|(at_ns, _)| series.at(at_ns) == current)
             && let Some((known, _)) = m.node.own_hits(rule, key, current)
         {
             self.bases.set(rule, current.start_ns, key, known);
@@ -397,9 +403,9 @@ impl Buckets {
         raised
     }
 
-    /// Returns the current slot and its base for a key that was reset, so that the caller can save
-    /// them. The slot is given as its *epoch*, the number under which the node files it. If its
-    /// `rows` have no local hits in that slot, all announced hits become the base.
+    /// Returns the current interval and its base for a key that was reset, so that the caller can
+    /// save them. The interval is given as its *epoch*, the number under which the node files it.
+    /// If its `rows` have no local hits in that interval, all announced hits become the base.
     pub(crate) fn rebase<T: ?Sized>(
         &mut self,
         m: &Member<'_, T>,
@@ -407,30 +413,33 @@ impl Buckets {
         key: Key,
         rows: &[DirtyRow],
     ) -> Option<(u64, u32)> {
-        let slot = self.rules.get(&rule)?.series.at(m.now.cluster_ns);
+        let interval = self.rules.get(&rule)?.series.at(m.now.cluster_ns);
         let holds_own = rows
             .iter()
-            .flat_map(DirtyRow::slots)
-            .any(|(at_ns, _)| slot.at(at_ns) == slot);
-        if !holds_own && let Some((known, _)) = m.node.own_hits(rule, key, slot) {
-            self.bases.set(rule, slot.start_ns, key, known);
+            .flat_map(DirtyRow::intervals)
+            .any(|(at_ns, _)| interval.at(at_ns) == interval);
+        if !holds_own && let Some((known, _)) = m.node.own_hits(rule, key, interval) {
+            self.bases.set(rule, interval.start_ns, key, known);
         }
-        Some((slot.epoch(), self.bases.get(rule, slot.start_ns, key)))
+        Some((
+            interval.epoch(),
+            self.bases.get(rule, interval.start_ns, key),
+        ))
     }
 
-    /// Restores an earlier pump's base, if its slot has this pump's width and rate.
-    pub(crate) fn restore_base(&mut self, rule: RuleIdx, key: Key, slot: Slot, count: u32) {
+    /// Restores an earlier pump's base, if its interval has this pump's width and rate.
+    pub(crate) fn restore_base(&mut self, rule: RuleIdx, key: Key, interval: Interval, count: u32) {
         let is_ours = self
             .rules
             .get(&rule)
-            .is_some_and(|bucket| bucket.series.at(slot.start_ns) == slot);
-        if is_ours && count > self.bases.get(rule, slot.start_ns, key) {
-            self.bases.set(rule, slot.start_ns, key, count);
+            .is_some_and(|bucket| bucket.series.at(interval.start_ns) == interval);
+        if is_ours && count > self.bases.get(rule, interval.start_ns, key) {
+            self.bases.set(rule, interval.start_ns, key, count);
         }
     }
 
     /// Whether a key's `rows` hold local hits that a reset has forgiven. That shows as more
-    /// announced hits in some slot than the history still counts there.
+    /// announced hits in some interval than the history still counts there.
     pub(crate) fn holds_forgiven<T: ?Sized>(
         &self,
         m: &Member<'_, T>,
@@ -442,17 +451,17 @@ impl Buckets {
             return false;
         };
         let rows = rows.iter().filter(|row| row.is_bucket());
-        rows.flat_map(DirtyRow::slots).any(|(at_ns, _)| {
-            let slot = bucket.series.at(at_ns);
+        rows.flat_map(DirtyRow::intervals).any(|(at_ns, _)| {
+            let interval = bucket.series.at(at_ns);
             let mut excess = self.announced(m, rule, key, at_ns);
             m.node
                 .each_record(rule, key, &mut |other, record| match record {
-                    Record::Hits { hits, .. } if other == slot => {
+                    Record::Hits { hits, .. } if other == interval => {
                         excess = excess.saturating_sub(hits)
                     }
                     _ => {}
                 });
-            excess > 0 && slot.after_ns(Slot::LIVE) > m.now.cluster_ns
+            excess > 0 && interval.after_ns(Interval::LIVE) > m.now.cluster_ns
         })
     }
 
@@ -519,16 +528,16 @@ impl Buckets {
         self.replay_key(m, rule, key, own_row, may_lower);
     }
 
-    /// How many of the hits that a key's row holds for the slot at `at_ns` are announced. The table
-    /// needs this to keep the others when it changes the row's debt. All hits of an expired slot
-    /// count as announced.
+    /// How many of the hits that a key's row holds for the interval at `at_ns` are announced. The
+    /// table needs this to keep the others when it changes the row's debt. All hits of an expired
+    /// interval count as announced.
     fn announced<T: ?Sized>(&self, m: &Member<'_, T>, rule: RuleIdx, key: Key, at_ns: u64) -> u32 {
-        let slot = self.rules[&rule].series.at(at_ns);
-        if slot.after_ns(Slot::LIVE) <= m.now.cluster_ns {
+        let interval = self.rules[&rule].series.at(at_ns);
+        if interval.after_ns(Interval::LIVE) <= m.now.cluster_ns {
             return u32::MAX;
         }
-        let (known, _) = m.node.own_hits(rule, key, slot).unwrap_or_default();
-        known.saturating_sub(self.bases.get(rule, slot.start_ns, key))
+        let (known, _) = m.node.own_hits(rule, key, interval).unwrap_or_default();
+        known.saturating_sub(self.bases.get(rule, interval.start_ns, key))
     }
 
     /// Replays a key whose history a peer has changed. A key without a row waits until this member
@@ -656,8 +665,8 @@ impl Buckets {
             self.timers.pop_first();
             self.replay(m, rule, key, false);
         }
-        // A row holds the hits of two slots, so bases of slots that began more than three slot
-        // widths ago are dropped.
+        // A row holds the hits of two intervals, so bases of intervals that began more than three
+        // interval widths ago are dropped.
         let oldest = |rule| now_ns.saturating_sub(3 * self.rules[&rule].series.width_ns);
         self.bases.expire_all(oldest, budget);
     }

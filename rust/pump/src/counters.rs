@@ -8,12 +8,12 @@
 //! nginx instance. Both forward nearly every call to a table, so one macro writes the methods that
 //! concern a single rule.
 //!
-//! A *row* holds one key's counts, one for each *epoch* (time bucket of a window), and a *slot* is
+//! A *row* holds one key's counts, one for each *epoch* (time bucket of a window), and a *line* is
 //! a position in the table that can hold a row. A *dirty* row has changed since the pump last read
 //! it, and the *scrub* is a periodic scan of all rows. The *level* of a token bucket is its debt,
 //! in ticks of the bucket's clock.
 //!
-//! A key *claims* a row when it takes a slot, which can evict another key. A *replay* computes a
+//! A key *claims* a row when it takes a line, which can evict another key. A *replay* computes a
 //! token bucket's debt from all members' hits. *Refunds* are hits that are given back. A *reset* is
 //! an operator's command to forgive a key's hits, after which the pump *rebuilds* the key's row.
 
@@ -40,7 +40,7 @@ pub trait Counters {
     /// The most rows that a rule can hold; 0 when there is no such rule.
     fn capacity(&self, rule: RuleIdx) -> u64;
 
-    /// The first rule that shares its slots with `rule`, and the number of those slots. By default
+    /// The first rule that shares its lines with `rule`, and the number of those lines. By default
     /// each rule has its own.
     fn pool(&self, rule: RuleIdx) -> (RuleIdx, u64) {
         (rule, self.capacity(rule))
@@ -188,11 +188,11 @@ pub trait Counters {
     /// the next pump tells by this number which resets have been applied.
     fn set_rebuilds(&self, _rebuilds: u64) {}
 
-    /// Adjusts the given slots of each table after a backward clock step: [`Table::rewind`]. Calls
+    /// Adjusts the given lines of each table after a backward clock step: [`Table::rewind`]. Calls
     /// `f` with each key that the caller must then replay or rebuild from the node's counts.
     fn rewind(
         &self,
-        _slots: Range<usize>,
+        _lines: Range<usize>,
         _by_ns: u64,
         _now_ns: u64,
         _f: &mut dyn FnMut(RuleIdx, Key),
@@ -317,7 +317,7 @@ impl<M: Mem> Counters for Table<M> {
     delegate_by_rule!(|table, rule| Some((table, rule)));
 
     fn pool(&self, _: RuleIdx) -> (RuleIdx, u64) {
-        (0, self.slots())
+        (0, self.line_count())
     }
 
     fn drain_dirty(&self, budget: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) -> usize {
@@ -330,12 +330,12 @@ impl<M: Mem> Counters for Table<M> {
 
     fn rewind(
         &self,
-        slots: Range<usize>,
+        lines: Range<usize>,
         by_ns: u64,
         now_ns: u64,
         f: &mut dyn FnMut(RuleIdx, Key),
     ) {
-        Table::rewind(self, slots, by_ns, now_ns, f);
+        Table::rewind(self, lines, by_ns, now_ns, f);
     }
 
     fn denied_keys(&self) -> Option<&Arc<DeniedKeys>> {

@@ -35,7 +35,7 @@ use std::collections::{BTreeSet, VecDeque};
 use gabion_admit::Plan;
 use gabion_admit::period::{Periods, Priority};
 use gabion_node::limits::FUTURE_EPOCHS_MAX;
-use gabion_node::{Effect, Node, Now, Slot};
+use gabion_node::{Effect, Interval, Node, Now};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::{DirtyRow, Loss, SubSpec};
 
@@ -515,13 +515,13 @@ impl Pump {
         self.bases.len()
     }
 
-    /// Reads the number of row positions (*slots*) to scrub, and which rules share them.
+    /// Reads the number of lines to scrub, and which rules share them.
     fn measure_table<T: Counters + ?Sized>(&mut self, table: &T) {
         for (rule, plan) in (0..=RuleIdx::MAX).zip(&mut self.rules) {
             plan.priority = table.priority(rule).unwrap_or(plan.priority);
-            let (pool, slots) = table.pool(rule);
-            // Rules that share a pool of slots count it once, at its first rule.
-            let rows = if pool == rule { slots } else { 0 };
+            let (pool, lines) = table.pool(rule);
+            // Rules that share a pool of lines count it once, at its first rule.
+            let rows = if pool == rule { lines } else { 0 };
             self.scrub.rows_total = self.scrub.rows_total.saturating_add(rows);
             self.seen.push_rule(pool);
         }
@@ -546,10 +546,10 @@ impl Pump {
     /// buckets need a rescan. spec: pmp-14
     fn follow_clock<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) {
         let Member { table, now, .. } = *m;
-        let Some((slots, by_ns)) = self.rewind.take(self.tunables.scrub_rows_per_turn) else {
+        let Some((lines, by_ns)) = self.rewind.take(self.tunables.scrub_rows_per_turn) else {
             return;
         };
-        table.rewind(slots, by_ns, now.cluster_ns, &mut |rule, key| {
+        table.rewind(lines, by_ns, now.cluster_ns, &mut |rule, key| {
             let plan = self.rules.get(usize::from(rule)).map(|rule| rule.plan);
             // A token bucket is replayed from its history.
             let Some(plan) = plan.filter(|plan| plan.as_bucket().is_none()) else {
@@ -633,8 +633,9 @@ impl Pump {
             let Some(rule_plan) = self.rules.get(usize::from(rule)) else {
                 continue;
             };
-            // The node files a token bucket by time slot, which is not an epoch of the table.
-            let epoch = Slot::of(epoch).map_or(epoch, |_| rule_plan.plan.epoch_of(now.cluster_ns));
+            // The node files a token bucket by interval, which is not an epoch of the table.
+            let epoch =
+                Interval::of(epoch).map_or(epoch, |_| rule_plan.plan.epoch_of(now.cluster_ns));
             table.note_loss(rule, Loss::Everywhere, epoch, now.cluster_ns);
         }
         let mut has_marked = false;

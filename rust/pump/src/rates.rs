@@ -1,6 +1,6 @@
 //! Records when a token bucket's rate changed, so that a replay refills each period at its rate.
 //!
-//! Members replicate a bucket's hits, grouped in time *slots*, and each computes the debt by
+//! Members replicate a bucket's hits, grouped in *intervals*, and each computes the debt by
 //! replaying them. Suppose that a key spends 100 tokens under `10r/s`, and a reload sets `1r/s` ten
 //! seconds later. The bucket is full by then, but a replay at the new rate alone would show 90
 //! tokens owed. So the first member to have a new rate publishes a *marker*: that rate, and the
@@ -8,9 +8,9 @@
 //!
 //! A marker has no message of its own. It is stored under a reserved key as a *checkpoint*, the
 //! kind of history record that normally holds a debt, and so is replicated, saved and expired like
-//! any history. The record's slot carries the rate, and its value is the milliseconds from the
-//! change to the end of the slot. A change 200 ms into a slot of 512 ms has the value 312. Records
-//! merge by maximum, so the earliest time wins.
+//! any history. The record's interval carries the rate, and its value is the milliseconds from the
+//! change to the end of the interval. A change 200 ms into an interval of 512 ms has the value 312.
+//! Records merge by maximum, so the earliest time wins.
 //!
 //! Each replay gets its timeline from `Rates::timelines`, and then raises the debt in the key's row
 //! of the counter table. A marker can arrive after rows were raised by a replay that lacked it. The
@@ -21,13 +21,13 @@
 //!
 //! spec: bkt-10, bkt-12
 //!
-//! A slot's `width_ns` is its length, and `Slot::LIVE` slots of each width are kept. A parameter
-//! named `own` is a slot with this member's rate, in the widest width that it writes. An *origin*
-//! is one run of a member.
+//! An interval's `width_ns` is its length, and `Interval::LIVE` intervals of each width are kept. A
+//! parameter named `own` is an interval with this member's rate, in the widest width that it
+//! writes. An *origin* is one run of a member.
 
 use std::collections::BTreeMap;
 
-use gabion_node::{Now, Record, Renumbering, Slot};
+use gabion_node::{Interval, Now, Record, Renumbering};
 use gabion_rule::{Key, RuleIdx};
 
 use crate::buckets::Member;
@@ -36,7 +36,7 @@ use crate::replay::{Entry, date_ns};
 use crate::timeline::{Marker, Timeline};
 
 /// The first of `KEYS` reserved keys; the number spells "began" in ASCII. Records of one key and
-/// slot merge, so a rate that returns within a slot takes the next key.
+/// interval merge, so a rate that returns within an interval takes the next key.
 const FIRST_KEY: u64 = 0x0062_6567_616e;
 const KEYS: u64 = 16;
 
@@ -107,26 +107,31 @@ impl Rates {
 
     /// Reads a rule's markers again after one has changed, if any replay has used them. Otherwise
     /// no row can depend on the old ones.
-    pub(crate) fn refresh<T: ?Sized>(&mut self, m: &mut Member<'_, T>, rule: RuleIdx, own: Slot) {
+    pub(crate) fn refresh<T: ?Sized>(
+        &mut self,
+        m: &mut Member<'_, T>,
+        rule: RuleIdx,
+        own: Interval,
+    ) {
         if self.timelines.contains_key(&rule) {
             self.read(m, rule, own, false);
         }
     }
 
     /// The timeline for a key's `history`, and the outdated one if there is any. `own` has this
-    /// member's rate and its widest slots. If the history shows a change of rate that nobody has
-    /// marked, this member marks it.
+    /// member's rate and its widest intervals. If the history shows a change of rate that nobody
+    /// has marked, this member marks it.
     pub(crate) fn timelines<T: ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
         rule: RuleIdx,
-        own: Slot,
+        own: Interval,
         history: &[Entry],
     ) -> (&Timeline, Option<&Timeline>) {
         let earlier_width_ns = history
             .iter()
             .filter(|entry| self.has_earlier_rate(entry, rule, own, m.now))
-            .map(|(slot, _)| slot.width_ns)
+            .map(|(interval, _)| interval.width_ns)
             .max();
         let has_earlier = earlier_width_ns.is_some();
         let is_current = self.timelines.get(&rule).is_some_and(|cached| {
@@ -134,9 +139,10 @@ impl Rates {
             cached.read_ns == m.now.mono_ns && !lacks_marker
         });
         if !is_current {
-            // Wider slots expire later, and the marker must last as long as the hits it concerns.
+            // Wider intervals expire later, and the marker must last as long as the hits it
+            // concerns.
             let width_ns = own.width_ns.max(earlier_width_ns.unwrap_or(0));
-            self.read(m, rule, Slot { width_ns, ..own }, has_earlier);
+            self.read(m, rule, Interval { width_ns, ..own }, has_earlier);
         }
         (&self.timelines[&rule].timeline, self.outdated.get(&rule))
     }
@@ -144,9 +150,10 @@ impl Rates {
     /// Whether an entry's rate is taken to have come before this member's. Any slower rate is. A
     /// faster rate is only if the entry is older than this member's rate, since a later entry may
     /// be from a member that has already had the next reload.
-    fn has_earlier_rate(&self, entry: &Entry, rule: RuleIdx, own: Slot, now: Now) -> bool {
-        let (slot, _) = entry;
-        slot.rate < own.rate || (slot.rate > own.rate && date_ns(entry) < self.since_ns(rule, now))
+    fn has_earlier_rate(&self, entry: &Entry, rule: RuleIdx, own: Interval, now: Now) -> bool {
+        let (interval, _) = entry;
+        interval.rate < own.rate
+            || (interval.rate > own.rate && date_ns(entry) < self.since_ns(rule, now))
     }
 
     /// Whether rows must be replayed again, because they may owe too much.
@@ -165,7 +172,7 @@ impl Rates {
         &mut self,
         m: &mut Member<'_, T>,
         rule: RuleIdx,
-        own: Slot,
+        own: Interval,
         has_earlier: bool,
     ) {
         let start_ns = self.since_ns(rule, m.now);
@@ -173,22 +180,22 @@ impl Rates {
         match markers.last().copied() {
             // This member's rate began after the last marker, and nobody has marked it. A later
             // marker would instead be from a member that has already had the next reload.
-            Some(last) if last.slot.rate != own.rate && last.at_ns < start_ns => {
-                let width_ns = own.width_ns.max(last.slot.width_ns);
-                let slot = Slot { width_ns, ..own }.at(start_ns);
-                // After a slowdown, this slot's checkpoints include refill at the faster rate, and
-                // outlive the marker of that rate. So it is marked again in this slot.
-                if last.slot.rate > own.rate && last.at_ns < slot.start_ns {
-                    let rate = last.slot.rate;
-                    mark(m, rule, Slot { rate, ..slot }, slot.start_ns);
+            Some(last) if last.interval.rate != own.rate && last.at_ns < start_ns => {
+                let width_ns = own.width_ns.max(last.interval.width_ns);
+                let interval = Interval { width_ns, ..own }.at(start_ns);
+                // After a slowdown, this interval's checkpoints include refill at the faster rate,
+                // and outlive the marker of that rate. So it is marked again in this interval.
+                if last.interval.rate > own.rate && last.at_ns < interval.start_ns {
+                    let rate = last.interval.rate;
+                    mark(m, rule, Interval { rate, ..interval }, interval.start_ns);
                 }
-                markers.push(mark(m, rule, slot, start_ns));
+                markers.push(mark(m, rule, interval, start_ns));
             }
             None if has_earlier => markers.push(mark(m, rule, own.at(start_ns), start_ns)),
             _ => {}
         }
         // Several members can mark the same change. The earliest marker is kept.
-        markers.dedup_by_key(|marker| marker.slot.rate);
+        markers.dedup_by_key(|marker| marker.interval.rate);
         let timeline = Timeline { markers, start_ns };
         let cached = Cached {
             read_ns: m.now.mono_ns,
@@ -216,7 +223,7 @@ fn changes_past(new: &Timeline, old: &Timeline) -> bool {
         .filter(|marker| marker.at_ns < new.start_ns);
     past.any(|marker| {
         let in_force = old.markers.iter().rfind(|old| old.at_ns <= marker.at_ns);
-        in_force.is_none_or(|old| old.slot.rate != marker.slot.rate)
+        in_force.is_none_or(|old| old.interval.rate != marker.interval.rate)
     })
 }
 
@@ -231,11 +238,11 @@ fn stored<T: ?Sized>(m: &Member<'_, T>, rule: RuleIdx) -> Vec<Marker> {
     let mut markers = Vec::new();
     for key in (0..KEYS).map(reserved) {
         let known = markers.len();
-        m.node.each_record(rule, key, &mut |slot, record| {
-            // The change lies within the slot, so the value is cut to the slot's width.
+        m.node.each_record(rule, key, &mut |interval, record| {
+            // The change lies within the interval, so the value is cut to the interval's width.
             if let Record::Checkpoint(left_ms @ 1..) = record {
-                let at_ns = slot.after_ns(1) - left_ms.min(slot.width_ns / MS) * MS;
-                markers.push(Marker { at_ns, slot });
+                let at_ns = interval.after_ns(1) - left_ms.min(interval.width_ns / MS) * MS;
+                markers.push(Marker { at_ns, interval });
             }
         });
         // The reserved keys are used in order.
@@ -243,29 +250,29 @@ fn stored<T: ?Sized>(m: &Member<'_, T>, rule: RuleIdx) -> Vec<Marker> {
             break;
         }
     }
-    markers.sort_unstable_by_key(|marker| (marker.at_ns, marker.slot.rate));
+    markers.sort_unstable_by_key(|marker| (marker.at_ns, marker.interval.rate));
     markers
 }
 
-/// Records that the rate of `slot` began at `at_ns`, unless the slot has expired, the markers in
-/// the state file are still to come, or all reserved keys are taken in that slot. Returns the
-/// marker in any case, so that this member's own replays use it.
-fn mark<T: ?Sized>(m: &mut Member<'_, T>, rule: RuleIdx, slot: Slot, at_ns: u64) -> Marker {
-    if slot.after_ns(Slot::LIVE) > m.now.cluster_ns && !m.node.is_restoring() {
+/// Records that the rate of `interval` began at `at_ns`, unless the interval has expired, the
+/// markers in the state file are still to come, or all reserved keys are taken in that interval.
+/// Returns the marker in any case, so that this member's own replays use it.
+fn mark<T: ?Sized>(m: &mut Member<'_, T>, rule: RuleIdx, interval: Interval, at_ns: u64) -> Marker {
+    if interval.after_ns(Interval::LIVE) > m.now.cluster_ns && !m.node.is_restoring() {
         let mut keys = (0..KEYS).map(reserved);
-        if let Some(key) = keys.find(|key| is_free(m, rule, *key, slot)) {
+        if let Some(key) = keys.find(|key| is_free(m, rule, *key, interval)) {
             // Records merge by maximum, so this keeps the earliest.
-            let record = Record::Checkpoint((slot.after_ns(1) - at_ns) / MS);
-            m.node.record(rule, key, slot, record, m.now);
+            let record = Record::Checkpoint((interval.after_ns(1) - at_ns) / MS);
+            m.node.record(rule, key, interval, record, m.now);
         }
     }
-    Marker { at_ns, slot }
+    Marker { at_ns, interval }
 }
 
-/// Whether a reserved key has no marker in `slot` yet.
-fn is_free<T: ?Sized>(m: &Member<'_, T>, rule: RuleIdx, key: Key, slot: Slot) -> bool {
+/// Whether a reserved key has no marker in `interval` yet.
+fn is_free<T: ?Sized>(m: &Member<'_, T>, rule: RuleIdx, key: Key, interval: Interval) -> bool {
     let mut is_free = true;
     m.node
-        .each_record(rule, key, &mut |other, _| is_free &= other != slot);
+        .each_record(rule, key, &mut |other, _| is_free &= other != interval);
     is_free
 }

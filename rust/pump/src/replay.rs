@@ -1,6 +1,6 @@
 //! Computes a token bucket's debt (tokens spent and not yet refilled) from its replicated history.
 //!
-//! The history has, for each member and *slot* of time, a number of hits and the time of the first.
+//! The history has, for each member and *interval*, a number of hits and the time of the first.
 //! It can also have *checkpoints*, which are lower bounds on the debt. The debt is expressed as
 //! GCRA's theoretical arrival time (TAT), at which the bucket is full again. With T as the time
 //! that one hit takes to refill, a replay applies the records in order of time:
@@ -18,11 +18,11 @@
 //! row, so nothing counts twice. No hit is replayed later than it happened, so the debt never
 //! exceeds that of one ideal bucket that was charged with the same hits, apart from what refills
 //! during the clock offset between members. The debt may exceed the burst, so tokens that two
-//! members have both spent are paid back. Hits in a future slot are deferred until that slot begins
-//! locally.
+//! members have both spent are paid back. Hits in a future interval are deferred until that
+//! interval begins locally.
 //!
 //! A change of rate or burst keeps the hits that a key owes, up to the new burst. Members with
-//! different settings still share the counter: each slot carries its writer's rate as a
+//! different settings still share the counter: each interval carries its writer's rate as a
 //! [code](rate_code), and times are converted to *ticks*, of which `1 << tick_shift` refill one hit
 //! at any rate. Replicated *markers* record when each rate began, and a `Refill` says from those
 //! which rate applied when.
@@ -31,15 +31,15 @@
 
 use gabion_admit::GcraPlan;
 use gabion_admit::limits::TICK_SHIFT_MAX;
-use gabion_node::{Record, Slot};
+use gabion_node::{Interval, Record};
 
 /// Rate code 0 stands for `2^-RATE_BIAS` hits per nanosecond; each doubling has 32 codes.
 const RATE_BIAS: u32 = 58;
 /// Times are clamped to this many ticks from now, which leaves room for sums in an `i64`.
 const TICKS_MAX: i64 = 1 << 60;
 
-/// One record of a history, with the slot of time that it is for.
-pub(crate) type Entry = (Slot, Record);
+/// One record of a history, with the interval that it is for.
+pub(crate) type Entry = (Interval, Record);
 
 /// The code of a rate that is above the plan's by at most 3.2 %.
 ///
@@ -54,20 +54,23 @@ pub(crate) fn rate_code(plan: &GcraPlan) -> u16 {
     // The five bits after the leading one.
     let mantissa = (multiplier << zeros) >> 58 & 31;
     let code = 32 * u64::from(exponent) + mantissa + 1;
-    u16::try_from(code).unwrap_or(u16::MAX).min(Slot::RATE_MAX)
+    u16::try_from(code)
+        .unwrap_or(u16::MAX)
+        .min(Interval::RATE_MAX)
 }
 
-/// When an entry applies. A checkpoint follows the hits of its slot and precedes the next slot's.
-pub(crate) fn order(&(slot, record): &Entry) -> u64 {
+/// When an entry applies. A checkpoint follows the hits of its interval and precedes the next
+/// interval's.
+pub(crate) fn order(&(interval, record): &Entry) -> u64 {
     match record {
         Record::Hits { first_ns, .. } => first_ns,
-        Record::Checkpoint(_) => slot.after_ns(1) - 1,
+        Record::Checkpoint(_) => interval.after_ns(1) - 1,
     }
 }
 
 /// Whether an entry has the width and the rate of `series`.
-pub(crate) fn is_of(series: Slot, (slot, _): &Entry) -> bool {
-    (slot.width_ns, slot.rate) == (series.width_ns, series.rate)
+pub(crate) fn is_of(series: Interval, (interval, _): &Entry) -> bool {
+    (interval.width_ns, interval.rate) == (series.width_ns, series.rate)
 }
 
 /// The hits of some entries, without any refill.
@@ -81,8 +84,8 @@ pub(crate) fn sum_hits<'e>(entries: impl Iterator<Item = &'e Entry>) -> i64 {
 }
 
 /// Subtracts *refunds*, which are hits that were given back, from a history. Each cancels the
-/// latest hits up to its own slot, and lowers the checkpoints that include those. Both are sorted
-/// by [`order`]. spec: bud-7
+/// latest hits up to its own interval, and lowers the checkpoints that include those. Both are
+/// sorted by [`order`]. spec: bud-7
 pub(crate) fn cancel(history: &mut [Entry], refunds: &[Entry]) {
     for (refunded_in, refund) in refunds {
         let Record::Hits { hits: mut left, .. } = *refund else {
@@ -90,8 +93,8 @@ pub(crate) fn cancel(history: &mut [Entry], refunds: &[Entry]) {
         };
         // From newest to oldest. `left` is the part of the refund that has not cancelled a hit yet,
         // and so belongs to hits which an older checkpoint includes.
-        for (slot, record) in history.iter_mut().rev() {
-            if slot.start_ns >= refunded_in.after_ns(1) {
+        for (interval, record) in history.iter_mut().rev() {
+            if interval.start_ns >= refunded_in.after_ns(1) {
                 continue;
             }
             match record {
@@ -109,11 +112,11 @@ pub(crate) fn cancel(history: &mut [Entry], refunds: &[Entry]) {
     }
 }
 
-/// The time of an entry's first hit, or the start of a checkpoint's slot.
-pub(crate) fn date_ns(&(slot, record): &Entry) -> u64 {
+/// The time of an entry's first hit, or the start of a checkpoint's interval.
+pub(crate) fn date_ns(&(interval, record): &Entry) -> u64 {
     match record {
         Record::Hits { first_ns, .. } => first_ns,
-        Record::Checkpoint(_) => slot.start_ns,
+        Record::Checkpoint(_) => interval.start_ns,
     }
 }
 
@@ -143,8 +146,8 @@ pub(crate) struct Refill {
 pub(crate) struct Replay<'p> {
     /// This member's rate and burst for the bucket.
     pub(crate) plan: &'p GcraPlan,
-    /// The width and rate of the slots that this member writes.
-    pub(crate) series: Slot,
+    /// The width and rate of the intervals that this member writes.
+    pub(crate) series: Interval,
     pub(crate) refill: &'p Refill,
     pub(crate) now_ns: u64,
 }
@@ -154,9 +157,9 @@ pub(crate) struct Replay<'p> {
 pub(crate) struct Replayed {
     /// GCRA's theoretical arrival time: when the bucket is full again, in ticks from now.
     pub(crate) tat: i64,
-    /// The oldest slot that `tat` depends on. The caller writes a checkpoint before that slot
-    /// expires, if the debt would last longer.
-    pub(crate) anchor: Option<Slot>,
+    /// The oldest interval that `tat` depends on. The caller writes a checkpoint before that
+    /// interval expires, if the debt would last longer.
+    pub(crate) anchor: Option<Interval>,
 }
 
 impl Replayed {
@@ -217,17 +220,18 @@ impl Replay<'_> {
         -self.refilled_with(self.series.rate, periods, at_ns, self.now_ns)
     }
 
-    /// The time, in ticks from now, to which the value of a checkpoint of `slot` is added to give a
-    /// TAT.
+    /// The time, in ticks from now, to which the value of a checkpoint of `interval` is added to
+    /// give a TAT.
     ///
-    /// If the rate has never changed, that is the start of the slot. In general, the checkpoint's
-    /// writer has included what refilled within the slot at the slot's own rate, or at a faster
-    /// rate that was marked, so the same amount is taken off here. spec: bkt-12
-    fn origin(&self, slot: Slot) -> i64 {
-        // The end of the slot, or now if the slot has not ended.
-        let end_ns = self.now_ns.clamp(slot.start_ns, slot.after_ns(1));
-        let faster = self.refill.marked.iter().filter(|p| p.rate > slot.rate);
-        self.ticks(end_ns) - self.refilled_with(slot.rate, faster, slot.start_ns, end_ns)
+    /// If the rate has never changed, that is the start of the interval. In general, the
+    /// checkpoint's writer has included what refilled within the interval at the interval's own
+    /// rate, or at a faster rate that was marked, so the same amount is taken off here.
+    /// spec: bkt-12
+    fn origin(&self, interval: Interval) -> i64 {
+        // The end of the interval, or now if the interval has not ended.
+        let end_ns = self.now_ns.clamp(interval.start_ns, interval.after_ns(1));
+        let faster = self.refill.marked.iter().filter(|p| p.rate > interval.rate);
+        self.ticks(end_ns) - self.refilled_with(interval.rate, faster, interval.start_ns, end_ns)
     }
 
     /// Replays entries that are sorted by [`order`]. Those that were written under another rate or
@@ -240,7 +244,7 @@ impl Replay<'_> {
         // The most that entries under other settings may leave owing: this member's burst, plus the
         // hits so far under its own settings.
         let mut allowed = i64::from(self.plan.burst()) << shift;
-        for entry @ &(slot, record) in entries {
+        for entry @ &(interval, record) in entries {
             // `floor` is the least TAT that the entry implies, before its own hits are added.
             let (floor, rounding, hits) = match record {
                 // The sender's clock may be ahead, but the hits have happened.
@@ -249,13 +253,13 @@ impl Replay<'_> {
                     let debt = (debt >> (TICK_SHIFT_MAX - shift)) as i64;
                     // A checkpoint is rounded down to 27 bits. It still takes over as the anchor if
                     // only that rounding keeps it below the debt.
-                    (self.origin(slot) + debt, debt >> 26, 0)
+                    (self.origin(interval) + debt, debt >> 26, 0)
                 }
             };
-            // The bucket was full here, or a checkpoint covers its debt, so older slots do not
+            // The bucket was full here, or a checkpoint covers its debt, so older intervals do not
             // matter.
             if floor + rounding >= tat {
-                anchor = Some(slot);
+                anchor = Some(interval);
             }
             let charged = i64::from(hits) << shift;
             let next = tat.max(floor).saturating_add(charged);
@@ -275,29 +279,34 @@ impl Replay<'_> {
         Replayed { tat, anchor }
     }
 
-    /// The checkpoint that gives `tat` at the end of `slot`. Its value is in 1,024ths of a hit, so
-    /// that members whose ticks differ can read it.
-    pub(crate) fn checkpoint(&self, slot: Slot, tat: i64) -> Record {
-        let debt = (tat - self.origin(slot)).max(0).unsigned_abs();
+    /// The checkpoint that gives `tat` at the end of `interval`. Its value is in 1,024ths of a hit,
+    /// so that members whose ticks differ can read it.
+    pub(crate) fn checkpoint(&self, interval: Interval, tat: i64) -> Record {
+        let debt = (tat - self.origin(interval)).max(0).unsigned_abs();
         Record::Checkpoint(debt.saturating_mul(1 << (TICK_SHIFT_MAX - self.plan.tick_shift())))
     }
 
     /// As [`Replay::checkpoint`], for a `tat` that allows for `refunds`. A replay subtracts the
-    /// refunds of a slot from its checkpoints, so they are added back.
-    pub(crate) fn gross_checkpoint(&self, slot: Slot, tat: i64, refunds: &[Entry]) -> Record {
+    /// refunds of an interval from its checkpoints, so they are added back.
+    pub(crate) fn gross_checkpoint(
+        &self,
+        interval: Interval,
+        tat: i64,
+        refunds: &[Entry],
+    ) -> Record {
         let overlapping = refunds.iter().filter(|(other, _)| {
-            slot.start_ns < other.after_ns(1) && other.start_ns < slot.after_ns(1)
+            interval.start_ns < other.after_ns(1) && other.start_ns < interval.after_ns(1)
         });
         let refunded = sum_hits(overlapping) << self.plan.tick_shift();
-        self.checkpoint(slot, tat.saturating_add(refunded))
+        self.checkpoint(interval, tat.saturating_add(refunded))
     }
 
     /// As [`Replay::checkpoint`], for a debt that is owed now. It is rounded down to a multiple of
     /// 1/128 of the burst, so that most hits leave the record unchanged.
-    pub(crate) fn coarse_checkpoint(&self, slot: Slot, debt_ticks: u64) -> Record {
+    pub(crate) fn coarse_checkpoint(&self, interval: Interval, debt_ticks: u64) -> Record {
         let tat = i64::try_from(debt_ticks).unwrap_or(TICKS_MAX);
         let step = i64::try_from(self.plan.depth_ticks() / 128).map_or(1, |step| step.max(1));
-        self.checkpoint(slot, tat - (tat - self.origin(slot)) % step)
+        self.checkpoint(interval, tat - (tat - self.origin(interval)) % step)
     }
 }
 

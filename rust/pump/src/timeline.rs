@@ -1,6 +1,6 @@
 //! Works out at which rate a token bucket refilled at each time, for a replay of its history.
 //!
-//! Members replicate a bucket's *history*: their hits per *slot* of time, each slot with its
+//! Members replicate a bucket's *history*: their hits per *interval*, each interval with its
 //! writer's rate. A *replay* computes the debt from those hits and the refill between them, so it
 //! needs the rate at each time. `Timeline::refill` gives that for one key, as a list of periods.
 //!
@@ -15,16 +15,16 @@
 //!
 //! Rates are compared by their codes; a higher code is a faster rate. spec: bkt-10, bkt-12
 
-use gabion_node::{Record, Slot};
+use gabion_node::{Interval, Record};
 
 use crate::replay::{Entry, Period, Refill, date_ns, is_of};
 
-/// When the rate of a slot began.
+/// When the rate of an interval began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Marker {
     pub(crate) at_ns: u64,
-    /// The slot in which the marker is stored, whose `rate` is the rate that began.
-    pub(crate) slot: Slot,
+    /// The interval in which the marker is stored, whose `rate` is the rate that began.
+    pub(crate) interval: Interval,
 }
 
 /// A rule's changes of rate, as one member knows them.
@@ -37,9 +37,9 @@ pub(crate) struct Timeline {
 }
 
 impl Timeline {
-    /// How a key with this sorted `history` has refilled. `series` has the rate and the slot width
-    /// that this member writes.
-    pub(crate) fn refill(&self, history: &[Entry], series: Slot, now_ns: u64) -> Refill {
+    /// How a key with this sorted `history` has refilled. `series` has the rate and the interval
+    /// width that this member writes.
+    pub(crate) fn refill(&self, history: &[Entry], series: Interval, now_ns: u64) -> Refill {
         // The usual case: the rate has never changed.
         if self.markers.is_empty() && history.iter().all(|entry| is_of(series, entry)) {
             return Refill::default();
@@ -57,7 +57,7 @@ impl Timeline {
             let period = Period {
                 from_ns: marker.at_ns,
                 until_ns: next.map_or(now_ns, |next| next.at_ns.min(now_ns)),
-                rate: marker.slot.rate,
+                rate: marker.interval.rate,
             };
             // `marked` has the periods by which *checkpoints* (recorded debts) are written and
             // read. The latest marker is left out of them unless this member has its rate too.
@@ -70,7 +70,9 @@ impl Timeline {
             // assumed.
             let was_met = next.is_some()
                 && period.from_ns < self.start_ns
-                && history.iter().any(|(slot, _)| slot.rate <= period.rate);
+                && history
+                    .iter()
+                    .any(|(interval, _)| interval.rate <= period.rate);
             let rate = if was_met {
                 period.rate
             } else {
@@ -101,7 +103,7 @@ fn is_hits((_, record): &&Entry) -> bool {
 /// The date and rate of the hits that were admitted within a period, at a faster rate than its own.
 fn faster_hits(history: &[Entry], period: Period) -> impl Iterator<Item = (u64, u16)> + '_ {
     let hits = history.iter().filter(is_hits);
-    let dated = hits.map(|entry @ (slot, _)| (date_ns(entry), slot.rate));
+    let dated = hits.map(|entry @ (interval, _)| (date_ns(entry), interval.rate));
     dated.filter(move |(at_ns, rate)| {
         *rate > period.rate && (period.from_ns..period.until_ns).contains(at_ns)
     })

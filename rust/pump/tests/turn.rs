@@ -516,7 +516,7 @@ fn tables_and_stores_that_are_prefetched_get_every_count() {
         table: Table::private(16 << 20, &rules).unwrap(),
         ..Member::new(id, &rules)
     });
-    assert!(members[0].table.slots() >= gabion_table::limits::LARGE_FROM_ROWS as u64);
+    assert!(members[0].table.line_count() >= gabion_table::limits::LARGE_FROM_ROWS as u64);
     let mut pair = Pair { members };
     pair.introduce();
     // New keys, and then the same keys again.

@@ -62,7 +62,7 @@ fn row_shape(plan: &Plan) -> RowShape {
         // The ring has a spare word, so that a closing bucket never overwrites a counted one.
         // Remote totals cover the counted epochs, one past and two future ones.
         Plan::Window(w) => (usize::from(w.closed) + 1, usize::from(w.closed) + 4),
-        // Local counts of this time slot and the last, and the three words that `bucket.rs`
+        // Local counts of this interval and the last, and the three words that `bucket.rs`
         // describes.
         Plan::Gcra(_) => (2, 3),
     };
@@ -315,10 +315,10 @@ impl<M: Mem> Table<M> {
                 // expired head with a negative age is from before a clock step, and is not kept.
                 age < 0 || age > i64::from(plan.closed) + 1
             }
-            // A bucket is kept while any of its words is within two time slots of now, because the
+            // A bucket is kept while any of its words is within two intervals of now, because the
             // driver may not have collected those hits yet.
             Plan::Gcra(_) => !(RING..sub.remote_at + sub.remote).any(|i| {
-                let word = self.mem.load(sub.row(spot.slot) + i);
+                let word = self.mem.load(sub.row(spot.line_index) + i);
                 let age = epoch_ahead(&self.mem, now, tagged_epoch(word));
                 tagged_is_of(word, fmt.generation(spot.head)) && (-2..=2).contains(&age)
             }),
@@ -337,7 +337,7 @@ impl<M: Mem> Table<M> {
             Plan::Window(plan) => self.export_window(sub, plan, sub.format, spot, now_ns, out)?,
             Plan::Gcra(plan) => {
                 // A bucket exports the time of each first hit in place of an epoch.
-                for (first_ns, hits) in self.local_slots(sub, plan, spot, now_ns) {
+                for (first_ns, hits) in self.local_intervals(sub, plan, spot, now_ns) {
                     out.push(first_ns | DirtyRow::TIMED, hits);
                 }
             }

@@ -1,27 +1,27 @@
-//! Rows of token buckets, which record when local hits happened. The driver replays the
-//! hits of all members, and merges the resulting debt (tokens spent and not yet refilled) back into
-//! the row. Hits are grouped by *slot*, which here means an interval of time.
+//! Rows of token buckets, which record when local hits happened. The driver replays the hits of all
+//! members, and merges the resulting debt (tokens spent and not yet refilled) back into the row.
+//! Hits are grouped by *interval* of time.
 //!
 //! ```text
 //! head     the theoretical arrival time (TAT)
-//! 2 words  local hits of the last two slots
-//! 2 words  when the first of them came, in 1024ths of the slot
+//! 2 words  local hits of the last two intervals
+//! 2 words  when the first of them came, in 1024ths of the interval
 //! 1 word   the ceiling: the last merged debt that exceeded the plan's maximum, in hits
 //! ```
 //!
 //! A worker only adds to the TAT and to its local hits. The driver only raises the TAT to the
 //! replayed debt, and never adds to it, so no hit counts twice. The words after the head carry the
-//! row's generation and their slot, and a slot uses the word of its parity.
+//! row's generation and their interval, and an interval uses the word of its parity.
 //!
 //! The *driver* is the gossip thread, and a *worker* decides requests. The TAT is the time at which
 //! the bucket is full again, in the plan's *ticks*, so the debt is the TAT minus now. One hit is
 //! `1 << tick_shift` ticks. A `Sub` describes a rule's rows, and a `Spot` is a row with its head as
-//! last read. Beware that `Spot::slot` is the row's position in the table, not an interval of time.
+//! last read.
 //!
 //! A row's *generation* rises each time the row is reused, and a word of another generation reads
 //! as empty. `still_alive` and `same_owner` check that the row still serves the same key. The
-//! plan's *epoch* is the length of a slot, its *depth* is its burst in ticks, and `NARROW` is the
-//! format of every token bucket's head.
+//! plan's *epoch* is the length of an interval, its *depth* is its burst in ticks, and `NARROW` is
+//! the format of every token bucket's head.
 
 mod plans;
 
@@ -41,21 +41,21 @@ use gabion_rule::{Key, RuleIdx};
 /// The offsets of the words above. The local hits start at [`RING`].
 const FIRST_HIT: usize = RING + 2;
 const CEILING: usize = RING + 4;
-/// The resolution of a first hit's time within its slot.
-const SLOT_PARTS: u64 = 1024;
+/// The resolution of a first hit's time within its interval.
+const INTERVAL_PARTS: u64 = 1024;
 
 /// The debt of a token bucket's row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Level {
     /// The debt at the given time, in the plan's ticks.
     pub debt_ticks: u64,
-    /// The start of the latest slot whose hits the debt can include.
+    /// The start of the latest interval whose hits the debt can include.
     pub through_ns: u64,
 }
 
 impl<M: Mem> Table<M> {
     /// Raises a token bucket's debt to at least `debt_ticks`, claiming a row if need be. Returns
-    /// its level, or `None` when it has no row, or has hits more than one slot after `now_ns`.
+    /// its level, or `None` when it has no row, or has hits more than one interval after `now_ns`.
     /// spec: bkt-4
     pub fn merge_level(
         &self,
@@ -85,8 +85,8 @@ impl<M: Mem> Table<M> {
         // The ceiling word can describe at most `u32::MAX` hits.
         let debt_ticks = debt_ticks.min(u64::from(u32::MAX) << plan.tick_shift());
         // `Claimant::Remote` may evict a row, and `Claimant::Spare` takes only spare capacity. Only
-        // a debt above an eighth of the burst, or above one slot's refill, may evict. The latter is
-        // the smaller where callers lower the burst.
+        // a debt above an eighth of the burst, or above one interval's refill, may evict. The
+        // latter is the smaller where callers lower the burst.
         let who = if debt_ticks > (plan.depth_ticks() / 8).min(plan.ticks(plan.epoch_ns())) {
             Claimant::Remote
         } else {
@@ -98,7 +98,7 @@ impl<M: Mem> Table<M> {
             None => self.claim(sub, NARROW, &lookup, key, now_ns, who).ok()?,
         };
         let now = plan.ticks(now_ns);
-        let (slot, _) = plan.split(now_ns);
+        let (interval, _) = plan.split(now_ns);
         // The loop repeats if a worker changes the head, until the row owes enough.
         while debt_ticks > owed_ticks(spot, now) {
             // Read after the head: a worker records its refund before it lowers the TAT.
@@ -111,23 +111,28 @@ impl<M: Mem> Table<M> {
             // before the TAT.
             if debt_ticks > plan.debt_max_ticks() {
                 let hits = u32::try_from((debt_ticks >> plan.tick_shift()) + 1);
-                self.write_word(sub, spot, CEILING, slot, |_| Some(hits.unwrap_or(u32::MAX)));
+                self.write_word(sub, spot, CEILING, interval, |_| {
+                    Some(hits.unwrap_or(u32::MAX))
+                });
             }
             let raised = with_tat(spot.head, now.wrapping_add(debt_ticks));
-            match self.mem.cas(sub.row(spot.slot) + HEAD, spot.head, raised) {
+            match self
+                .mem
+                .cas(sub.row(spot.line_index) + HEAD, spot.head, raised)
+            {
                 Ok(_) => spot.head = raised,
                 Err(head) if NARROW.same_owner(head, spot.head) => spot.head = head,
                 Err(_) => return None,
             }
         }
-        // Read after the head: a worker records its slot before it changes the TAT.
-        let mut latest = slot;
+        // Read after the head: a worker records its interval before it changes the TAT.
+        let mut latest = interval;
         for i in [FIRST_HIT, FIRST_HIT + 1] {
-            if let Some((hit_slot, _)) = self.read_word(sub, spot, i, slot) {
-                latest = latest.max(hit_slot);
+            if let Some((hit_interval, _)) = self.read_word(sub, spot, i, interval) {
+                latest = latest.max(hit_interval);
             }
         }
-        if latest > slot + 1 || !self.still_alive(sub, NARROW, spot) {
+        if latest > interval + 1 || !self.still_alive(sub, NARROW, spot) {
             return None;
         }
         Some(Level {
@@ -146,11 +151,12 @@ impl<M: Mem> Table<M> {
         by_ns: u64,
         now_ns: u64,
     ) {
-        // Local hits in slots that are now far ahead would be charged again when those slots come.
-        let (slot, _) = plan.split(now_ns);
-        let past = slot.saturating_sub(2);
+        // Local hits in intervals that are now far ahead would be charged again when those
+        // intervals come.
+        let (interval, _) = plan.split(now_ns);
+        let past = interval.saturating_sub(2);
         for i in RING..CEILING {
-            // `ahead` is measured from `past`, so this clears the slots from `slot + 2` on.
+            // `ahead` is measured from `past`, so this clears the intervals from `interval + 2` on.
             self.write_word(sub, spot, i, past, |ahead| (ahead? > 3).then_some(0));
         }
         let now = plan.ticks(now_ns);
@@ -160,7 +166,10 @@ impl<M: Mem> Table<M> {
             // The debt by the clock as it would read without the step.
             let debt = tat_ahead(tat, unstepped).min(tat_ahead(tat, now)).max(0);
             let rewound = with_tat(spot.head, now.wrapping_add(debt.unsigned_abs()));
-            match self.mem.cas(sub.row(spot.slot) + HEAD, spot.head, rewound) {
+            match self
+                .mem
+                .cas(sub.row(spot.line_index) + HEAD, spot.head, rewound)
+            {
                 Err(head) if NARROW.same_owner(head, spot.head) => spot.head = head,
                 _ => return,
             }
@@ -184,26 +193,26 @@ impl<M: Mem> Table<M> {
         (ceiling << plan.tick_shift()).clamp(debt, ahead.unsigned_abs())
     }
 
-    /// Records the time of the slot's first hit. Costs one load if that is known already.
+    /// Records the time of the interval's first hit. Costs one load if that is known already.
     #[inline(never)]
     pub(crate) fn note_first_hit(&self, sub: &Sub, plan: &GcraPlan, spot: Spot, now_ns: u64) {
-        let (slot, into_ns) = plan.split(now_ns);
+        let (interval, into_ns) = plan.split(now_ns);
         self.write_word(
             sub,
             spot,
-            FIRST_HIT + (slot & 1) as usize,
-            slot,
+            FIRST_HIT + (interval & 1) as usize,
+            interval,
             |old| match old {
-                // The word already has this slot, or the slot two later. In the second case this
-                // worker has stalled, and leaves the later slot alone.
+                // The word already has this interval, or the interval two later. In the second case
+                // this worker has stalled, and leaves the later interval alone.
                 Some(0 | 2) => None,
-                _ => u32::try_from(into_ns / (plan.epoch_ns() / SLOT_PARTS)).ok(),
+                _ => u32::try_from(into_ns / (plan.epoch_ns() / INTERVAL_PARTS)).ok(),
             },
         );
     }
 
-    /// For each of the row's two slots, the time of the first local hit and the number of hits.
-    pub(crate) fn local_slots(
+    /// For each of the row's two intervals, the time of the first local hit and the number of hits.
+    pub(crate) fn local_intervals(
         &self,
         sub: &Sub,
         plan: &GcraPlan,
@@ -212,50 +221,52 @@ impl<M: Mem> Table<M> {
     ) -> [(u64, u32); 2] {
         let (now, _) = plan.split(now_ns);
         [0, 1].map(|i| {
-            let (slot, hits) = self.read_word(sub, spot, RING + i, now).unwrap_or((now, 0));
+            let (interval, hits) = self.read_word(sub, spot, RING + i, now).unwrap_or((now, 0));
             let parts = match self.read_word(sub, spot, FIRST_HIT + i, now) {
-                Some((hit_slot, parts)) if hit_slot == slot => u64::from(parts),
-                // The time was not recorded for this slot, so the hits count from its start.
+                Some((hit_interval, parts)) if hit_interval == interval => u64::from(parts),
+                // The time was not recorded for this interval, so the hits count from its start.
                 _ => 0,
             };
-            let into_ns = parts * (plan.epoch_ns() / SLOT_PARTS);
-            let first_ns = slot.saturating_mul(plan.epoch_ns()).saturating_add(into_ns);
+            let into_ns = parts * (plan.epoch_ns() / INTERVAL_PARTS);
+            let first_ns = interval
+                .saturating_mul(plan.epoch_ns())
+                .saturating_add(into_ns);
             (first_ns, hits)
         })
     }
 
-    /// The slot and value in word `i`, if it is of the row's generation. A word has only the low
-    /// bits of its slot's number, so this returns the matching slot that is nearest to the slot
-    /// `now`.
+    /// The interval and value in word `i`, if it is of the row's generation. A word has only the
+    /// low bits of its interval's number, so this returns the matching interval that is nearest to
+    /// the interval `now`.
     fn read_word(&self, sub: &Sub, spot: Spot, i: usize, now: u64) -> Option<(u64, u32)> {
         // SeqCst: after the driver's swap of the dirty word; pairs with the worker's CAS.
-        let word = self.mem.load_seq(sub.row(spot.slot) + i);
-        let slot = now.saturating_add_signed(epoch_ahead(&self.mem, tagged_epoch(word), now));
+        let word = self.mem.load_seq(sub.row(spot.line_index) + i);
+        let interval = now.saturating_add_signed(epoch_ahead(&self.mem, tagged_epoch(word), now));
         (word != 0 && tagged_is_of(word, NARROW.generation(spot.head)))
-            .then_some((slot, tagged_count(word)))
+            .then_some((interval, tagged_count(word)))
     }
 
-    /// Writes word `i` for `slot`, unless the row was reused. `value` receives by how many slots
-    /// the old word is ahead of `slot`, or `None` if that word is of another generation. It returns
-    /// the new value, or `None` to keep the old word. spec: adm-24
+    /// Writes word `i` for `interval`, unless the row was reused. `value` receives by how many
+    /// intervals the old word is ahead of `interval`, or `None` if that word is of another
+    /// generation. It returns the new value, or `None` to keep the old word. spec: adm-24
     #[inline(always)]
     fn write_word(
         &self,
         sub: &Sub,
         spot: Spot,
         i: usize,
-        slot: u64,
+        interval: u64,
         value: impl Fn(Option<i64>) -> Option<u32>,
     ) {
-        let at = sub.row(spot.slot) + i;
+        let at = sub.row(spot.line_index) + i;
         let generation = NARROW.generation(spot.head);
         loop {
             let old = self.mem.load(at);
-            let ahead = epoch_ahead(&self.mem, tagged_epoch(old), slot);
+            let ahead = epoch_ahead(&self.mem, tagged_epoch(old), interval);
             let Some(value) = value(tagged_is_of(old, generation).then_some(ahead)) else {
                 return;
             };
-            let new = tagged(generation, slot, value);
+            let new = tagged(generation, interval, value);
             if !self.still_alive(sub, NARROW, spot) {
                 return;
             }

@@ -213,7 +213,7 @@ impl<M: Mem> Table<M> {
             Some(Ok(spot)) => {
                 carried.rows += 1;
                 if exhausted {
-                    self.mark_denied(sub, spot.slot, sub.plan.epoch_of(now_ns));
+                    self.mark_denied(sub, spot.line_index, sub.plan.epoch_of(now_ns));
                 }
             }
             Some(Err(_)) => {
@@ -310,16 +310,16 @@ impl<M: Mem> OldRow<M> {
     /// `generation`. `None` when the word is left over from an earlier generation.
     pub(crate) fn word(&self, successor: &Sub, i: usize, generation: u64) -> Option<u64> {
         let sub = self.sub();
-        // Hits in time slots of another rate or width are not copied, because they were already
+        // Hits in intervals of another rate or width are not copied, because they were already
         // replicated under those settings. spec: bkt-7
-        if slot_settings(successor) != slot_settings(sub) {
+        if interval_settings(successor) != interval_settings(sub) {
             return None;
         }
         // The new row can have one more word, as when its rule now counts in units.
         if i >= sub.words {
             return None;
         }
-        let at = sub.row(self.spot.slot) + sub.offset(i);
+        let at = sub.row(self.spot.line_index) + sub.offset(i);
         let word = self.old.mem.load(at);
         tagged_is_of(word, sub.format.generation(self.spot.head))
             .then(|| tagged(generation, tagged_epoch(word), tagged_count(word)))
@@ -363,8 +363,8 @@ impl<M: Mem> OldRow<M> {
     }
 }
 
-/// What gives the hits in a token bucket's time slots their meaning; `None` for a window.
-fn slot_settings(sub: &Sub) -> Option<impl PartialEq + use<>> {
+/// What gives the hits in a token bucket's intervals their meaning; `None` for a window.
+fn interval_settings(sub: &Sub) -> Option<impl PartialEq + use<>> {
     let plan = sub.gcra()?;
     Some((plan.rate(), plan.tick_shift(), plan.epoch_ns()))
 }

@@ -155,14 +155,17 @@ impl<M: Mem> Table<M> {
                 }
             }
             if self.mem.planted(Fault::MarkBeforeReserve) {
-                self.mark_dirty(spot.slot);
+                self.mark_dirty(spot.line_index);
             }
             let count = view.current.saturating_add(u64::from(hits));
             // spec: adm-3. One CAS from the head that everything above was computed from.
             let new = fmt.with(spot.head, view.epoch, count.min(fmt.count_max()));
-            match self.mem.cas(sub.row(spot.slot) + HEAD, spot.head, new) {
+            match self
+                .mem
+                .cas(sub.row(spot.line_index) + HEAD, spot.head, new)
+            {
                 Ok(_) => {
-                    self.mark_reserved(spot.slot);
+                    self.mark_reserved(spot.line_index);
                     let used = view.used.saturating_add(u64::from(hits));
                     spot.head = new;
                     let mut reading = self.reading(sub, plan, spot, now, &View { used, ..view });
@@ -211,7 +214,7 @@ impl<M: Mem> Table<M> {
         }
         if act != Act::Read {
             // The mark is stored outside the row, and protects it from eviction.
-            self.mark_denied(sub, spot.slot, now_epoch);
+            self.mark_denied(sub, spot.line_index, now_epoch);
         }
         let mut reading = window_reading(plan, now, view, view.used);
         if plan.closed > 0 {
@@ -248,7 +251,7 @@ impl<M: Mem> Table<M> {
         if view.head_age == 0 || count == 0 || !kept || self.mem.planted(Fault::RingNotPublished) {
             return Ok(());
         }
-        let base = sub.row(spot.slot);
+        let base = sub.row(spot.line_index);
         let epoch = view.epoch.wrapping_sub(view.head_age);
         let at = base + sub.offset(RING + ring_index(sub, epoch));
         let generation = fmt.generation(spot.head);
@@ -278,7 +281,7 @@ impl<M: Mem> Table<M> {
     /// later ones. Otherwise they would reappear once the new head has passed them, and the driver
     /// would count them twice. Returns `Err` like `close`. spec: adm-23
     fn forget_from(&self, sub: &Sub, fmt: HeadFormat, spot: Spot, epoch: u64) -> Result<(), u64> {
-        let base = sub.row(spot.slot);
+        let base = sub.row(spot.line_index);
         for at in (RING..RING + sub.ring).map(|i| base + sub.offset(i)) {
             let word = self.mem.load(at);
             let later = epoch_ahead(&self.mem, tagged_epoch(word), epoch) >= 0;
@@ -314,7 +317,7 @@ impl<M: Mem> Table<M> {
         now_ns: u64,
     ) -> Option<Verdict> {
         let now = plan.ticks(now_ns);
-        let at = sub.row(spot.slot) + HEAD;
+        let at = sub.row(spot.line_index) + HEAD;
         loop {
             let ahead = tat_ahead(spot.head & TAT_MASK, now);
             let debt = self.debt(sub, plan, spot, ahead);
@@ -331,7 +334,7 @@ impl<M: Mem> Table<M> {
                         return None;
                     }
                     if act != Act::Read {
-                        self.mark_denied(sub, spot.slot, plan.split(now_ns).0);
+                        self.mark_denied(sub, spot.line_index, plan.split(now_ns).0);
                     }
                     if void && act != Act::Read {
                         self.replace_void_tat(at, spot.head, now.wrapping_add(debt));
@@ -344,7 +347,7 @@ impl<M: Mem> Table<M> {
                 return alive.then(|| Verdict::allowed(plan.reading(debt)));
             }
             if self.mem.planted(Fault::MarkBeforeReserve) {
-                self.mark_dirty(spot.slot);
+                self.mark_dirty(spot.line_index);
             }
             // A stalled dry run must not lower a TAT that others have written meanwhile.
             let tat = if after == debt && ahead > 0 && !void {
@@ -358,7 +361,7 @@ impl<M: Mem> Table<M> {
             match self.mem.cas(at, spot.head, with_tat(spot.head, tat)) {
                 Ok(_) => {
                     self.add_local(sub, plan, fmt, spot, recorded, now_ns);
-                    self.mark_reserved(spot.slot);
+                    self.mark_reserved(spot.line_index);
                     let reading = plan.reading(after);
                     return Some(match admitted {
                         Ok(_) => Verdict::allowed(reading),
@@ -395,7 +398,7 @@ impl<M: Mem> Table<M> {
         hits: u32,
         now_ns: u64,
     ) {
-        let base = sub.row(spot.slot);
+        let base = sub.row(spot.line_index);
         let generation = fmt.generation(spot.head);
         let (epoch, _) = plan.split(now_ns);
         let at = base + RING + (epoch & 1) as usize;
@@ -420,11 +423,11 @@ impl<M: Mem> Table<M> {
 
     /// Marks a row dirty after a charge, so that the gossip thread replicates its new count.
     #[inline(always)]
-    pub(crate) fn mark_reserved(&self, slot: usize) {
+    pub(crate) fn mark_reserved(&self, line_index: usize) {
         let skip =
             self.mem.planted(Fault::SkipDirtyMark) || self.mem.planted(Fault::MarkBeforeReserve);
         if !skip {
-            self.mark_dirty(slot);
+            self.mark_dirty(line_index);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The lock-free protocol by which a key claims a row, such that a key never has two live rows.
 //!
-//! The table is a set-associative cache that threads or processes share. A key may use the *slots*
+//! The table is a set-associative cache that threads or processes share. A key may use the *lines*
 //! of two or three *sets*, and its *row* of counts takes one or more 64-byte lines there. A claim
 //! runs when a lookup misses, and several workers may then claim for the same key at once.
 //!
@@ -11,7 +11,7 @@
 //!    the words whose shortened generation has wrapped, since they would look current.
 //! 2. Write the key words, then the tag, then issue a SeqCst fence.
 //! 3. Search all of the key's candidate sets again. Withdraw if the key is live elsewhere, or
-//!    pending in a lower slot. Cancel its pending rows in higher slots.
+//!    pending in a lower line. Cancel its pending rows in higher lines.
 //! 4. Set the head to *live*, by compare-and-swap.
 //!
 //! Two claimers of one key cannot both miss each other, because each publishes before its fence and
@@ -43,12 +43,12 @@ use crate::word::{
 };
 use gabion_rule::Key;
 
-/// The fingerprint of a tail line, a later line of a long row. It marks the slot as used, and
+/// The fingerprint of a tail line, a later line of a long row. It marks the line as used, and
 /// matches no lookup, because the fingerprints of keys are odd.
 const TAIL_FP: u64 = 2;
 
 impl<M: Mem> Table<M> {
-    /// A live row for `key`, found or claimed. `Err` when `who` may take no slot, or the attempts
+    /// A live row for `key`, found or claimed. `Err` when `who` may take no line, or the attempts
     /// ran out.
     #[cold]
     #[inline(never)]
@@ -123,12 +123,12 @@ impl<M: Mem> Table<M> {
         spot: Spot,
         now_ns: u64,
     ) -> bool {
-        let base = sub.row(spot.slot);
+        let base = sub.row(spot.line_index);
         let generation = fmt.generation(spot.head);
         let ancestor = self.ancestor(sub, key);
-        // The mark of a recent denial protects a row from eviction, and belongs to the slot's last
+        // The mark of a recent denial protects a row from eviction, and belongs to the line's last
         // key.
-        self.clear_denial(sub, spot.slot);
+        self.clear_denial(sub, spot.line_index);
         let mut cleared = true;
         for i in RING..sub.words {
             let inherited = ancestor.as_ref().and_then(|a| a.word(sub, i, generation));
@@ -178,10 +178,10 @@ impl<M: Mem> Table<M> {
 
     /// Writes the fingerprint `fp` as the tag of one line of a pending row. A word holds two tags.
     fn put_tag(&self, sub: &Sub, spot: Spot, line: usize, fp: u64) -> bool {
-        let (set, way) = sub.pool.set_and_way(spot.slot + line);
+        let (set, way) = sub.pool.set_and_way(spot.line_index + line);
         let at = sub.pool.tags + set * TAG_LINE + way / 2;
         let generation = sub.format.generation(spot.head);
-        self.put(sub.row(spot.slot), spot, at, |old| {
+        self.put(sub.row(spot.line_index), spot, at, |old| {
             with_tag_half(old, way, generation, fp)
         })
     }
@@ -221,7 +221,7 @@ impl<M: Mem> Table<M> {
             // whose fence is later sees the key and tag that the other published before its own.
             self.mem.fence();
         }
-        let base = sub.row(spot.slot);
+        let base = sub.row(spot.line_index);
         let empty = fmt.emptied(spot.head);
         if !self.mem.planted(Fault::SkipRescan) && !self.wins(sub, fmt, lookup, key, spot) {
             if self.mem.cas(base + HEAD, spot.head, empty).is_ok() {
@@ -236,7 +236,7 @@ impl<M: Mem> Table<M> {
             // The driver (the gossip thread) may not have sent the counts that came from the
             // previous table, so the row is marked for replication.
             if ancestor.is_some() {
-                self.mark_dirty(spot.slot);
+                self.mark_dirty(spot.line_index);
             }
             self.count_rows(sub, 1);
             self.note(Stat::Claims, 1);
@@ -246,19 +246,21 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Searches for other rows of the same key. False when one is live, or pending in a lower slot.
-    /// Pending rows in higher slots are cancelled.
+    /// Searches for other rows of the same key. False when one is live, or pending in a lower line.
+    /// Pending rows in higher lines are cancelled.
     fn wins(&self, sub: &Sub, fmt: HeadFormat, lookup: &Lookup, key: Key, spot: Spot) -> bool {
         for set in lookup.all() {
             // The set is searched again after each cancellation, whether or not it succeeded.
-            while let Some(rival) = self.find_in(sub, fmt, set, lookup.fp_twice, key, spot.slot) {
-                if fmt.is_live(rival.head) || rival.slot < spot.slot {
+            while let Some(rival) =
+                self.find_in(sub, fmt, set, lookup.fp_twice, key, spot.line_index)
+            {
+                if fmt.is_live(rival.head) || rival.line_index < spot.line_index {
                     return false;
                 }
                 let empty = fmt.emptied(rival.head);
                 let killed = self
                     .mem
-                    .cas(sub.row(rival.slot) + HEAD, rival.head, empty)
+                    .cas(sub.row(rival.line_index) + HEAD, rival.head, empty)
                     .is_ok();
                 if !killed && self.mem.planted(Fault::IgnoreFailedKill) {
                     break;

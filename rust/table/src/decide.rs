@@ -107,8 +107,8 @@ impl<M: Mem> Table<M> {
         let mix = Mix::of(sub, key);
         if sub.has_front() && !self.is_beyond_caches(sub) {
             // The front's few tags stay in the caches, and the key can be in any of its ways.
-            if let Some(slot) = self.first_tagged(sub, mix.front(sub), mix.fp_twice()) {
-                self.mem.prefetch(sub.pool.rows + slot * LINE);
+            if let Some(line_index) = self.first_tagged(sub, mix.front(sub), mix.fp_twice()) {
+                self.mem.prefetch(sub.pool.rows + line_index * LINE);
             }
             return;
         }

@@ -13,7 +13,7 @@
 //! Level 0 is set before level 1, and cleared after it. A worker that is killed in between leaves a
 //! row that level 1 does not show, so each drain also scans 64 words of level 0.
 //!
-//! A row is at a *slot* of a `Pool`, and a `Sub` describes the rows of one rule. A row's *head*
+//! A row is at a *line* of a `Pool`, and a `Sub` describes the rows of one rule. A row's *head*
 //! word has its local count for the latest *epoch* (time bucket), and its *ring* has the counts of
 //! closed buckets. Its *generation* rises with each reuse, and words of another generation read as
 //! empty.
@@ -36,13 +36,13 @@ impl<M: Mem> Table<M> {
     /// Marks a row whose local count rose. Costs one load if it is marked already. If a worker is
     /// killed between the two levels, `sweep` repairs the mark.
     #[inline(always)]
-    pub(crate) fn mark_dirty(&self, slot: usize) {
-        let low = slot / 64;
+    pub(crate) fn mark_dirty(&self, line_index: usize) {
+        let low = line_index / 64;
         let high = low / 64;
         // SeqCst load after the CAS of the head; pairs with the driver's swap.
-        if self.mem.load_seq(self.layout.dirty0 + low) >> (slot % 64) & 1 == 0 {
+        if self.mem.load_seq(self.layout.dirty0 + low) >> (line_index % 64) & 1 == 0 {
             self.mem
-                .fetch_or(self.layout.dirty0 + low, 1 << (slot % 64));
+                .fetch_or(self.layout.dirty0 + low, 1 << (line_index % 64));
             let at = self.layout.dirty1 + high;
             if self.mem.load_seq(at) >> (low % 64) & 1 == 0 {
                 self.mem.fetch_or(at, 1 << (low % 64));
@@ -76,8 +76,8 @@ impl<M: Mem> Table<M> {
     }
 
     /// Whether the row has changed since it was last drained.
-    pub(crate) fn is_dirty(&self, slot: usize) -> bool {
-        self.mem.load(self.layout.dirty0 + slot / 64) >> (slot % 64) & 1 == 1
+    pub(crate) fn is_dirty(&self, line_index: usize) -> bool {
+        self.mem.load(self.layout.dirty0 + line_index / 64) >> (line_index % 64) & 1 == 1
     }
 
     /// Calls `f` with the recent local counts of each live row that changed since it was last
@@ -93,7 +93,7 @@ impl<M: Mem> Table<M> {
         let start = index(self.mem.load(AT_DRAIN)) % words;
         let mut left = budget;
         // Such a table exceeds the CPU caches.
-        if self.layout.pool.slots() >= LARGE_FROM_ROWS {
+        if self.layout.pool.line_count() >= LARGE_FROM_ROWS {
             self.prefetch_dirty(start, budget);
         }
         for high in (start..words).chain(0..start) {
@@ -173,18 +173,18 @@ impl<M: Mem> Table<M> {
         true
     }
 
-    /// Calls `f` with the local counts of row `slot`, if it is live. A row that is reused meanwhile
-    /// is read again, or left to its next mark.
-    pub(crate) fn export(&self, slot: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
+    /// Calls `f` with the local counts of row `line_index`, if it is live. A row that is reused
+    /// meanwhile is read again, or left to its next mark.
+    pub(crate) fn export(&self, line_index: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
         let pool = &self.layout.pool;
-        let base = pool.row(slot);
+        let base = pool.row(line_index);
         // SeqCst: after the swap of the dirty word; pairs with the worker's CAS of the head.
         let mut head = self.mem.load_seq(base + HEAD);
         while NARROW.is_live(head) {
-            if let Some(Row { sub, key, spot }) = self.identify(pool, Spot { slot, head }) {
+            if let Some(Row { sub, key, spot }) = self.identify(pool, Spot { line_index, head }) {
                 let generation = sub.format.generation(head);
                 let mut counts = Counts {
-                    row: blank(sub.rule, key, slot, generation),
+                    row: blank(sub.rule, key, line_index, generation),
                     f: &mut *f,
                 };
                 if let Err(newer) = self.export_counts(sub, spot, now_ns, &mut counts) {
@@ -216,7 +216,7 @@ impl<M: Mem> Table<M> {
         now_ns: u64,
         out: &mut Counts<'_>,
     ) -> Result<(), u64> {
-        let base = sub.row(spot.slot);
+        let base = sub.row(spot.line_index);
         let now = plan.split(now_ns).0;
         let ahead = epoch_ahead(&self.mem, fmt.epoch(spot.head), now);
         // The head has only the low bits of its epoch, and this restores the full number.
@@ -258,11 +258,11 @@ impl<M: Mem> Table<M> {
 }
 
 /// A `DirtyRow` that has no counts yet.
-fn blank(rule: RuleIdx, key: Key, slot: usize, generation: u64) -> DirtyRow {
+fn blank(rule: RuleIdx, key: Key, line_index: usize, generation: u64) -> DirtyRow {
     DirtyRow {
         rule,
         key,
-        row: u32::try_from(slot).unwrap_or(u32::MAX),
+        row: u32::try_from(line_index).unwrap_or(u32::MAX),
         generation: u16::try_from(generation).unwrap_or(u16::MAX),
         counts: [(0, 0); 2],
         n: 0,

@@ -35,18 +35,18 @@ const PRIORITY_SHIFT: u32 = 48;
 
 /// Whether this many lines are more than 82% of the pool, and so past its rated load.
 fn is_hoard(lines: u64, sub: &Sub) -> bool {
-    lines * 100 > sub.pool.slots() as u64 * HOARDING_PERCENT
+    lines * 100 > sub.pool.line_count() as u64 * HOARDING_PERCENT
 }
 
 fn is_over_half(lines: u64, sub: &Sub) -> bool {
-    lines * 2 > sub.pool.slots() as u64
+    lines * 2 > sub.pool.line_count() as u64
 }
 
 /// Whether a rule that holds `owned` lines yields a row to one of higher priority, which would hold
 /// `wanted`.
 fn yields(owner: &Sub, owned: u64, wanted: u64, worth: &Worth) -> bool {
     if worth.is_slight() {
-        owned > owner.pool.slots() as u64 / SPARED_DIVISOR && !is_hoard(wanted, owner)
+        owned > owner.pool.line_count() as u64 / SPARED_DIVISOR && !is_hoard(wanted, owner)
     } else {
         is_over_half(owned, owner) && !is_over_half(wanted, owner)
     }

@@ -1,14 +1,14 @@
-//! Chooses the slot for a new key, evicting another row if need be.
+//! Chooses the line for a new key, evicting another row if need be.
 //!
 //! The table is a set-associative cache that all rules share, and `claim` calls `choose` when a
-//! lookup misses. Each key has a *row* of one or more slots, whose *tag* is a fingerprint of the
+//! lookup misses. Each key has a *row* of one or more lines, whose *tag* is a fingerprint of the
 //! key. A `Sub` describes the rows of one rule. An *exhausted* row has no quota left. The *front*
 //! is a small group of sets that keys fill first, so that few keys touch few pages.
 //!
-//! A key may use two *sets* of 16 slots, and in a private table a third in the front. Each slot
+//! A key may use two *sets* of 16 lines, and in a private table a third in the front. Each line
 //! gets a [`Cost`], and the key takes the first that is available of:
 //!
-//! 1. its own freed row, which still has its tag, or else the set's first free slot;
+//! 1. its own freed row, which still has its tag, or else the set's first free line;
 //! 2. an expired row, or an abandoned claim;
 //! 3. a row of a rule that holds more of the pool or has a lower priority (see `division`);
 //! 4. the lowest-ranked row of its own rule (see `worth`).
@@ -28,8 +28,8 @@
 //! of up to 96 sampled rows of its rule, subject to the doorkeeper. Concurrent claims can exceed
 //! the cap by one row each.
 //!
-//! A slot is one 64-byte *line*, and a *way* is a slot's position within its set. A *claim* is a
-//! worker's unfinished attempt to take a row. A `Spot` is a slot with its head word as last read,
+//! A line is one 64-byte *line*, and a *way* is a line's position within its set. A *claim* is a
+//! worker's unfinished attempt to take a row. A `Spot` is a line with its head word as last read,
 //! and a `Lookup` has a key's sets and fingerprint. An *epoch* is one time bucket. A fixed window
 //! also keeps its *previous period*, the count of its last epoch, for usage exports. A *quota* is a
 //! rule above the lowest [`Priority`](gabion_admit::period::Priority).
@@ -65,10 +65,10 @@ pub(crate) enum Claimant {
     Spare,
 }
 
-/// What is lost by taking a slot, least first.
+/// What is lost by taking a line, least first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Cost {
-    /// A free slot, or an expired row with nothing left to replicate or export.
+    /// A free line, or an expired row with nothing left to replicate or export.
     Nothing,
     /// A row that has just stopped counting, or an abandoned claim.
     Expired,
@@ -87,7 +87,7 @@ pub(crate) enum Cost {
     Forbidden,
 }
 
-/// What is evicted from a slot.
+/// What is evicted from a line.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Evictee<'t> {
     Nobody,
@@ -95,16 +95,16 @@ pub(crate) enum Evictee<'t> {
     Row(Row<'t>, Worth),
 }
 
-/// A slot that may be taken, as it was seen.
+/// A line that may be taken, as it was seen.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Victim<'t> {
-    /// The slot itself. If it is a later line of a long row, the evictee starts elsewhere.
+    /// The line itself. If it is a later line of a long row, the evictee starts elsewhere.
     pub(crate) line: Spot,
     pub(crate) evictee: Evictee<'t>,
     pub(crate) cost: Cost,
 }
 
-/// The result of choosing a slot.
+/// The result of choosing a line.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Choice<'t> {
     /// The row that starts here, if it is still as it was seen. The cost covers all its lines.
@@ -115,7 +115,7 @@ pub(crate) enum Choice<'t> {
     Again,
 }
 
-/// The result of reading one set: how many of its slots are in use, and the cheapest to take.
+/// The result of reading one set: how many of its lines are in use, and the cheapest to take.
 struct SetScan<'t> {
     occupied: usize,
     cheapest: Victim<'t>,
@@ -140,7 +140,7 @@ impl SetScan<'_> {
 }
 
 impl<M: Mem> Table<M> {
-    /// Chooses a slot in the candidate sets of a key whose lookup missed.
+    /// Chooses a line in the candidate sets of a key whose lookup missed.
     pub(crate) fn choose(
         &self,
         sub: &Sub,
@@ -149,7 +149,7 @@ impl<M: Mem> Table<M> {
         now_ns: u64,
         who: Claimant,
     ) -> Result<Choice<'_>, FailOpen> {
-        // A rule at its cap gives up a row first, even if the sets have free slots.
+        // A rule at its cap gives up a row first, even if the sets have free lines.
         if sub.cap.is_some_and(|cap| self.held(sub) >= cap)
             && let Some(victim) = self.least_of_rule(sub, lookup, key, now_ns)
         {
@@ -208,12 +208,12 @@ impl<M: Mem> Table<M> {
     /// mostly full, this saves reading all their rows for a total that does not need one.
     fn looks_crowded(&self, sub: &Sub, lookup: &Lookup, now_ns: u64) -> bool {
         let pool = &sub.pool;
-        // "Mostly full" means that over two thirds of the slots have a row.
+        // "Mostly full" means that over two thirds of the lines have a row.
         // The sample is used only for a pool that exceeds the CPU caches, with rows of one length.
         let is_full = sub.large
             && !pool.mixed
             && pool.ways == WAYS
-            && self.stat(Stat::Live).saturating_mul(3) > 2 * pool.slots() as u64;
+            && self.stat(Stat::Live).saturating_mul(3) > 2 * pool.line_count() as u64;
         if !is_full {
             return false;
         }
@@ -223,7 +223,10 @@ impl<M: Mem> Table<M> {
         for way in [last_way, index(lookup.fp() >> 1) % last_way] {
             for set in lookup.sets {
                 let is_taken = self.was_used(pool, set, way)
-                    && self.appraise_row(sub, pool.slot(set, way), now_ns).cost > Cost::Expired;
+                    && self
+                        .appraise_row(sub, pool.line_index(set, way), now_ns)
+                        .cost
+                        > Cost::Expired;
                 if !is_taken {
                     return false;
                 }
@@ -258,12 +261,12 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Counts a set's occupied slots and finds its cheapest. Returns `Err` with the row of `key` if
+    /// Counts a set's occupied lines and finds its cheapest. Returns `Err` with the row of `key` if
     /// it has one by now, so that it is not evicted.
     ///
-    /// Of the free slots the first is taken, so that no page becomes resident while a freed row
+    /// Of the free lines the first is taken, so that no page becomes resident while a freed row
     /// could be reused. But a freed row keeps its tag, and each lookup of a key that returned to a
-    /// later slot would first read its former row. So that row comes before the other free slots.
+    /// later line would first read its former row. So that row comes before the other free lines.
     fn survey(
         &self,
         sub: &Sub,
@@ -274,23 +277,24 @@ impl<M: Mem> Table<M> {
     ) -> Result<SetScan<'_>, Spot> {
         let pool = &sub.pool;
         for way in (0..pool.ways).filter(|&way| self.was_used(pool, set, way)) {
-            self.mem.prefetch(sub.row(pool.slot(set, way)));
+            self.mem.prefetch(sub.row(pool.line_index(set, way)));
         }
         let former = self.first_tagged(sub, set, lookup.fp_twice);
-        let mut cheapest = self.appraise_for(sub, pool.slot(set, sub.nth_way(0)), key, now_ns)?;
+        let mut cheapest =
+            self.appraise_for(sub, pool.line_index(set, sub.nth_way(0)), key, now_ns)?;
         let mut occupied = usize::from(cheapest.cost > Cost::Expired);
         for n in 1..pool.ways {
             let way = sub.nth_way(n);
-            // A free slot is known already, and reading an unused one would make its page resident.
+            // A free line is known already, and reading an unused one would make its page resident.
             if cheapest.cost == Cost::Nothing && !self.was_used(pool, set, way) {
                 continue;
             }
-            let slot = pool.slot(set, way);
-            let victim = self.appraise_for(sub, slot, key, now_ns)?;
+            let line_index = pool.line_index(set, way);
+            let victim = self.appraise_for(sub, line_index, key, now_ns)?;
             let taken = victim.cost > Cost::Expired;
             occupied += usize::from(taken);
-            // Among occupied slots of equal cost the last wins, and among free slots the first.
-            let wins_tie = taken || former == Some(slot);
+            // Among occupied lines of equal cost the last wins, and among free lines the first.
+            let wins_tie = taken || former == Some(line_index);
             if victim.cost < cheapest.cost || wins_tie && victim.cost == cheapest.cost {
                 cheapest = victim;
             }
@@ -304,28 +308,28 @@ impl<M: Mem> Table<M> {
     fn appraise_for(
         &self,
         sub: &Sub,
-        slot: usize,
+        line_index: usize,
         key: Key,
         now_ns: u64,
     ) -> Result<Victim<'_>, Spot> {
-        let victim = self.appraise_row(sub, slot, now_ns);
+        let victim = self.appraise_row(sub, line_index, now_ns);
         match victim.evictee {
             Evictee::Row(row, _) if row.sub.rule == sub.rule && row.key == key => Err(row.spot),
             _ => Ok(victim),
         }
     }
 
-    /// The first line of a row of `sub` at `slot`, with the cost of its most valuable line.
-    fn appraise_row(&self, sub: &Sub, slot: usize, now_ns: u64) -> Victim<'_> {
-        let mut first = self.appraise(sub, self.spot(&sub.pool, slot), now_ns);
+    /// The first line of a row of `sub` at `line_index`, with the cost of its most valuable line.
+    fn appraise_row(&self, sub: &Sub, line_index: usize, now_ns: u64) -> Victim<'_> {
+        let mut first = self.appraise(sub, self.spot(&sub.pool, line_index), now_ns);
         let mut last = first;
         // Visit each further occupant of the lines that the new row would cover.
         while first.cost != Cost::Forbidden {
             let next = match last.evictee {
-                Evictee::Row(row, _) => row.spot.slot + row.sub.lines,
-                _ => last.line.slot + 1,
+                Evictee::Row(row, _) => row.spot.line_index + row.sub.lines,
+                _ => last.line.line_index + 1,
             };
-            if next >= slot + sub.lines {
+            if next >= line_index + sub.lines {
                 break;
             }
             last = self.appraise(sub, self.spot(&sub.pool, next), now_ns);
@@ -338,7 +342,7 @@ impl<M: Mem> Table<M> {
     pub(crate) fn appraise(&self, sub: &Sub, mut line: Spot, now_ns: u64) -> Victim<'_> {
         let mut occupant = self.occupant(&sub.pool, line);
         if matches!(occupant, Occupant::Changed) {
-            line = self.spot(&sub.pool, line.slot);
+            line = self.spot(&sub.pool, line.line_index);
             occupant = self.occupant(&sub.pool, line);
         }
         let (evictee, cost) = match occupant {
@@ -359,7 +363,7 @@ impl<M: Mem> Table<M> {
     /// The cost to `sub` of evicting a live row.
     fn price<'t>(&self, sub: &Sub, row: Row<'t>, now_ns: u64) -> (Evictee<'t>, Cost) {
         let worth = self.worth(row.sub, row.sub.format, row.spot, now_ns);
-        let slot = row.spot.slot;
+        let line_index = row.spot.line_index;
         // A `dead` row has no hits that still count. It is *spent* if it has no previous period
         // either.
         let cost = if worth.dead && !has_previous_quota(row.sub, &worth) {
@@ -371,14 +375,14 @@ impl<M: Mem> Table<M> {
         } else if worth.dead && row.sub.rule == sub.rule && sub.plan.epoch_ns() < DAY_NS {
             Cost::Previous
         } else if row.sub.rule == sub.rule || self.mem.planted(Fault::EvictsAnyRule) {
-            let rank = self.rank(row.sub, &worth, slot, now_ns);
+            let rank = self.rank(row.sub, &worth, line_index, now_ns);
             if worth.has_few_hits() {
                 Cost::OwnUnused(rank)
             } else {
                 Cost::Own(rank)
             }
         } else if let Some(weight) = self.weight(sub, row.sub, &worth) {
-            let rank = self.rank(row.sub, &worth, slot, now_ns);
+            let rank = self.rank(row.sub, &worth, line_index, now_ns);
             if self.is_spared(sub, row.sub, &worth) {
                 Cost::Spared(Reverse(weight), rank)
             } else {

@@ -130,7 +130,7 @@ impl<M: Mem> Table<M> {
             into_ns,
             before,
         } = self.read_window(sub, plan, fmt, spot, now_ns)?;
-        let Spot { slot, head } = spot;
+        let Spot { line_index, head } = spot;
         let hits = u64::from(charge.hits);
         let used = before + hits;
         charge.fail_open = None;
@@ -140,24 +140,24 @@ impl<M: Mem> Table<M> {
             if !self.still_alive(sub, fmt, spot) {
                 return None;
             }
-            self.mark_denied(sub, slot, epoch);
+            self.mark_denied(sub, line_index, epoch);
             let reading = plan.reading_within(before, into_ns);
             charge.verdict = Verdict::denied(reading, plan.bucket_ns - into_ns);
             return Some(Outcome::Denied);
         }
         if self.mem.planted(Fault::MarkBeforeReserve) {
-            self.mark_dirty(slot);
+            self.mark_dirty(line_index);
         }
         // The count cannot overflow: it is at most the limit, which the format can hold.
         // spec: adm-3
-        let base = sub.pool.rows + slot * LINE;
+        let base = sub.pool.rows + line_index * LINE;
         if carries(fmt, head, hits) {
             return None;
         }
         if self.mem.cas(base + HEAD, head, head + hits).is_err() {
             return None;
         }
-        self.mark_reserved(slot);
+        self.mark_reserved(line_index);
         charge.verdict = Verdict::allowed(plan.reading_within(used, into_ns));
         Some(Outcome::Allowed)
     }
@@ -252,11 +252,11 @@ impl<M: Mem> Table<M> {
         match sub.gcra() {
             Some(plan) => self.commit_bucket(fit, plan, hits, now_ns)?,
             None => {
-                let base = sub.pool.rows + spot.slot * LINE;
+                let base = sub.pool.rows + spot.line_index * LINE;
                 self.mem.cas(base + HEAD, spot.head, head).ok()?;
             }
         }
-        self.mark_reserved(spot.slot);
+        self.mark_reserved(spot.line_index);
         Some(())
     }
 
@@ -300,26 +300,25 @@ impl<M: Mem> Table<M> {
 
     /// Charges a token bucket, and adds the hits to the count that is replicated.
     ///
-    /// The row groups its local hits by *time slot*, a short interval. It has a count and the time
-    /// of the first hit for each of the last two slots, chosen by the slot's parity. The local
-    /// `slot` is such an interval, whereas `spot.slot` is the row's position in the table. The time
-    /// is recorded before the head changes, so that the gossip thread never sees a debt without its
-    /// slot.
+    /// The row groups its local hits by *interval*, a short interval. It has a count and the time
+    /// of the first hit for each of the last two intervals, chosen by the interval's parity. The
+    /// time is recorded before the head changes, so that the gossip thread never sees a debt
+    /// without its interval.
     #[inline(always)]
     fn commit_bucket(&self, fit: Fit<'_>, plan: &GcraPlan, hits: u32, now_ns: u64) -> Option<()> {
         let Fit { sub, spot, head } = fit;
-        let (slot, _) = plan.split(now_ns);
+        let (interval, _) = plan.split(now_ns);
         if self.mem.planted(Fault::MarkBeforeReserve) {
-            self.mark_dirty(spot.slot);
+            self.mark_dirty(spot.line_index);
         }
-        let base = sub.pool.rows + spot.slot * LINE;
-        let parity = (slot & 1) as usize;
-        // The high half of a count's word is its generation and slot. It also changes if `added`
-        // overflows the low half.
-        let current = tagged(NARROW.generation(spot.head), slot, 0) >> 32;
+        let base = sub.pool.rows + spot.line_index * LINE;
+        let parity = (interval & 1) as usize;
+        // The high half of a count's word is its generation and interval. It also changes if
+        // `added` overflows the low half.
+        let current = tagged(NARROW.generation(spot.head), interval, 0) >> 32;
         let own = self.mem.load(base + RING + parity);
         let added = own.wrapping_add(hits.into());
-        // If this time slot already has hits, the time of its first one is already recorded, and
+        // If this interval already has hits, the time of its first one is already recorded, and
         // the count only needs an addition. `add_local` handles every other case.
         let continues = own >> 32 == current && added >> 32 == current && tagged_count(own) > 0;
         if !continues {
@@ -370,14 +369,14 @@ impl<M: Mem> Table<M> {
             cold_path();
             tagged = self.first_tagged(sub, mix.first(sub), mix.fp_twice());
         }
-        if let Some(slot) = tagged {
+        if let Some(line_index) = tagged {
             let [key_a, key_b] = sub.key_words(0, key);
-            let [a, b, head] = self.mem.load3(sub.pool.rows + slot * LINE);
+            let [a, b, head] = self.mem.load3(sub.pool.rows + line_index * LINE);
             // As in `row_of`: the key words differ from the key's only by the head's generation.
             // In generation 0x0105, both differ by 0x05 << 48.
             let generation = head & COMMON_GEN_MASK << 48;
             if a ^ key_a == generation && b ^ key_b == generation && NARROW.is_live(head) {
-                return Some(Spot { slot, head });
+                return Some(Spot { line_index, head });
             }
         }
         self.probe_further(sub, key)
@@ -397,10 +396,10 @@ impl<M: Mem> Table<M> {
         sub: &Sub,
         plan: &WindowPlan,
         fmt: HeadFormat,
-        Spot { slot, head }: Spot,
+        Spot { line_index, head }: Spot,
         now_ns: u64,
     ) -> Option<Probe> {
-        let base = sub.pool.rows + slot * LINE;
+        let base = sub.pool.rows + line_index * LINE;
         let (epoch, into_ns) = plan.split_evenly(now_ns);
         if !fmt.is_live_in(head, epoch) {
             return None;

@@ -45,7 +45,7 @@ impl<M: Mem> Table<M> {
         let live = self.find_live(sub, &lookup, key, now_ns);
         // A row that is still being claimed (taken for this key) is not live, but is the key's row.
         let spot = live.or_else(|| self.find(sub, sub.format, &lookup, key))?;
-        self.export(spot.slot, now_ns, f);
+        self.export(spot.line_index, now_ns, f);
         Some(self.read(rule, key, now_ns).used)
     }
 

@@ -1,6 +1,6 @@
 //! The *front* of a private table: a sixteenth of its sets, which keys fill first.
 //!
-//! The counter table is a set-associative cache: a key hashes to two *sets* of 16 slots, and each
+//! The counter table is a set-associative cache: a key hashes to two *sets* of 16 lines, and each
 //! set has a line of *tags* (fingerprints). A *private* table belongs to one process, and a
 //! *shared* one is in memory that several processes map. A `Sub` describes one rule's rows, and a
 //! rule is *capped* if it declares a `cardinality`.
@@ -8,7 +8,7 @@
 //! Keys that are hashed over a whole table each make two pages resident, one of tags and one of
 //! rows, so a few thousand keys would take several megabytes. A private table therefore gives each
 //! key a third candidate set, in the front. Lookups and claims search all three sets, so the claim
-//! protocol is the same with or without a front. Only the choice of a slot prefers the front.
+//! protocol is the same with or without a front. Only the choice of a line prefers the front.
 //! The other two sets are outside the front, so a crowded front takes no choice from any key.
 //!
 //! A shared table has no front. Its layout is fixed by earlier releases, and even a read makes a
@@ -16,7 +16,7 @@
 //! spec: adm-34
 //!
 //! A key uses its front set if that set is under three quarters full and the table has fewer rows
-//! than the front has slots. Otherwise one key in four has it as a last choice. A table has no
+//! than the front has lines. Otherwise one key in four has it as a last choice. A table has no
 //! front if a capped rule uses those sets.
 
 use crate::Table;
@@ -101,7 +101,7 @@ impl Lookup {
 
 impl<M: Mem> Table<M> {
     /// Whether a new key should try the front. Once the table has more rows than the front has
-    /// slots, the other sets are resident anyway, and a flood of keys need not read the front.
+    /// lines, the other sets are resident anyway, and a flood of keys need not read the front.
     pub(crate) fn fills_front(&self, sub: &Sub) -> bool {
         sub.has_front() && self.stat(Stat::Live) < sub.front.sets * sub.pool.ways as u64
     }

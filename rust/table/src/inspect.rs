@@ -1,10 +1,10 @@
 //! Decodes a table's words for tests, and for the traces of the model checker that explores
 //! interleavings of workers. Production code does not call it.
 //!
-//! [`Table::inspect`] shows each slot as a [`RowView`], and [`Table::describe`] names a word by its
+//! [`Table::inspect`] shows each line as a [`RowView`], and [`Table::describe`] names a word by its
 //! position, so that a trace can say which word a step touched.
 //!
-//! A *slot* is one position in a *pool*, the memory that holds rows, and a `Sub` describes the rows
+//! A *line* is one position in a *pool*, the memory that holds rows, and a `Sub` describes the rows
 //! of one rule. A key's *row* has two key words, a *head* with its state and current count, a
 //! *ring* of this member's earlier counts, and the *remote* totals of its peers. Each count is for
 //! one *epoch* (time bucket). To *claim* a row is to take it for a new key, which raises the row's
@@ -40,7 +40,7 @@ pub enum RowState {
 pub struct RowView {
     /// Rule.
     pub rule: RuleIdx,
-    /// Slot in the pool.
+    /// Line in the pool.
     pub row: u32,
     /// Generation of the head.
     pub generation: u64,
@@ -63,21 +63,21 @@ pub struct RowView {
 }
 
 impl<M: Mem> Table<M> {
-    /// Calls `f` with every slot.
+    /// Calls `f` with every line.
     pub fn inspect(&self, f: &mut dyn FnMut(RowView)) {
         let pool = &self.layout.pool;
-        for slot in 0..pool.slots() {
-            f(self.row_view(pool, slot));
+        for line_index in 0..pool.line_count() {
+            f(self.row_view(pool, line_index));
         }
     }
 
-    fn row_view(&self, pool: &Pool, slot: usize) -> RowView {
-        let base = pool.row(slot);
-        let spot = self.spot(pool, slot);
+    fn row_view(&self, pool: &Pool, line_index: usize) -> RowView {
+        let base = pool.row(line_index);
+        let spot = self.spot(pool, line_index);
         let head = spot.head;
         let row = self.identify(pool, spot);
         // `identify` fails if the key words are not of the head's generation, as in an unused or
-        // half-claimed slot. Decoding the head still needs some rule's format. Rule 0 serves, since
+        // half-claimed line. Decoding the head still needs some rule's format. Rule 0 serves, since
         // all formats keep the state in the same bits, and the view's `rule` then means nothing.
         let sub = row.map_or(&self.layout.subs[0], |row| row.sub);
         // Whether both key words are written. Only then is the shape of the row known.
@@ -92,10 +92,10 @@ impl<M: Mem> Table<M> {
         }
         RowView {
             rule: sub.rule,
-            row: u32::try_from(slot).unwrap_or(u32::MAX),
+            row: u32::try_from(line_index).unwrap_or(u32::MAX),
             generation,
             state: match sub.format.state(head) {
-                // A tail is a later slot of a row that takes several.
+                // A tail is a later line of a row that takes several.
                 State::Empty | State::Tail => RowState::Free,
                 State::Pending if whole => RowState::Pending,
                 State::Pending => RowState::Claiming,
@@ -107,7 +107,7 @@ impl<M: Mem> Table<M> {
             tat: head & TAT_MASK,
             ring,
             remote,
-            dirty: self.is_dirty(slot),
+            dirty: self.is_dirty(line_index),
         }
     }
 
@@ -115,7 +115,7 @@ impl<M: Mem> Table<M> {
     fn counts_in(&self, sub: &Sub, spot: Spot, words: Range<usize>) -> Vec<(u64, u32)> {
         let generation = sub.format.generation(spot.head);
         words
-            .map(|i| self.mem.load(sub.row(spot.slot) + sub.offset(i)))
+            .map(|i| self.mem.load(sub.row(spot.line_index) + sub.offset(i)))
             .filter(|&word| tagged_is_of(word, generation))
             .map(|word| (tagged_epoch(word), tagged_count(word)))
             .collect()
@@ -126,7 +126,7 @@ impl<M: Mem> Table<M> {
     /// - `dirty`: the two levels of the bitmap that flags changed rows for the gossip thread;
     /// - `header.drain`: the position at which that thread resumes its scan of the bitmap;
     /// - `held`: the number of rows that a rule has;
-    /// - `tag`: the fingerprints of the keys in a *set* of slots, which a lookup searches first;
+    /// - `tag`: the fingerprints of the keys in a *set* of lines, which a lookup searches first;
     /// - `refs`: when each row last denied a request, which protects it from eviction;
     /// - `recent`: the new keys that a set has seen lately, which may evict a row if they return.
     pub fn describe(&self, i: usize) -> String {
@@ -186,13 +186,13 @@ fn within(pool: &Pool, i: usize) -> Option<String> {
     if let Some(k) = offset_in(i, pool.tags, pool.sets * TAG_LINE) {
         return Some(format!("set{}.tag[{}]", k / TAG_LINE, k % TAG_LINE));
     }
-    if let Some(k) = offset_in(i, pool.refs, pool.slots().div_ceil(REFS_A_WORD)) {
+    if let Some(k) = offset_in(i, pool.refs, pool.line_count().div_ceil(REFS_A_WORD)) {
         return Some(format!("refs[{k}]"));
     }
     if let Some(k) = offset_in(i, pool.recent, pool.sets) {
         return Some(format!("set{k}.recent"));
     }
-    let k = offset_in(i, pool.rows, pool.slots() * LINE)?;
+    let k = offset_in(i, pool.rows, pool.line_count() * LINE)?;
     let row = k / LINE;
     let name = match k % LINE {
         KEY_A => "key_a".into(),

@@ -11,10 +11,10 @@
 //! dirty    level 0: a bit per line; level 1: a bit per level-0 word
 //! ```
 //!
-//! A *line* is 64 bytes, and a *slot* is the position of one in the pool. Slots are grouped into
-//! *sets* of 16 *ways*, as in a CPU cache, and a key may use two sets. A row of `n` lines takes the
-//! same way of `n` neighbouring sets, which is contiguous memory. A private table gives a key a
-//! third set, in its [front](crate::front). spec: adm-34
+//! A *line* is 64 bytes. Lines are grouped into *sets* of 16 *ways*, as in a CPU cache, and a key
+//! may use two sets. A row of `n` lines takes the same way of `n` neighbouring sets, which is
+//! contiguous memory. A private table gives a key a third set, in its [front](crate::front).
+//! spec: adm-34
 //!
 //! The layout is computed from the rules and the size alone, so every process that maps the memory
 //! derives the same one. The header holds only a digest, by which a process checks that. The `AT_`
@@ -30,7 +30,7 @@
 use crate::algorithm::rows_per_key;
 use crate::front::Front;
 use crate::limits::{
-    CAPPED_ROWS_PER_SET, LARGE_FROM_ROWS, RULES_MAX, SETS_MAX, SLOTS_PERCENT, WAYS,
+    CAPPED_ROWS_PER_SET, LARGE_FROM_ROWS, ROWS_PERCENT, RULES_MAX, SETS_MAX, WAYS,
 };
 use crate::mem::Mem;
 use crate::types::{SubSpec, TableError};
@@ -101,7 +101,7 @@ pub struct Geometry {
     pub sets: u64,
 }
 
-/// The set-associative slots for the rows of all rules.
+/// The set-associative lines for the rows of all rules.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Pool {
     pub(crate) sets: usize,
@@ -118,39 +118,39 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    /// Allocates the areas of a pool at `end`. Its slots are stored way by way.
+    /// Allocates the areas of a pool at `end`. Its lines are stored way by way.
     pub(crate) fn new(sets: usize, ways: usize, end: &mut usize) -> Pool {
-        let slots = sets.saturating_mul(ways);
+        let line_indexes = sets.saturating_mul(ways);
         Pool {
             sets,
             ways,
             tag_words: ways.div_ceil(2),
             tags: take(end, sets.saturating_mul(TAG_LINE)),
-            refs: take(end, slots.div_ceil(REFS_A_WORD)),
+            refs: take(end, line_indexes.div_ceil(REFS_A_WORD)),
             recent: take(end, sets),
-            rows: take(end, slots.saturating_mul(LINE)),
+            rows: take(end, line_indexes.saturating_mul(LINE)),
             ..Pool::default()
         }
     }
 
-    pub(crate) fn slots(&self) -> usize {
+    pub(crate) fn line_count(&self) -> usize {
         self.sets * self.ways
     }
 
     #[inline(always)]
-    pub(crate) fn slot(&self, set: usize, way: usize) -> usize {
+    pub(crate) fn line_index(&self, set: usize, way: usize) -> usize {
         set + way * self.sets
     }
 
-    /// The inverse of [`Pool::slot`].
-    pub(crate) fn set_and_way(&self, slot: usize) -> (usize, usize) {
-        (slot % self.sets, slot / self.sets)
+    /// The inverse of [`Pool::line_index`].
+    pub(crate) fn set_and_way(&self, line_index: usize) -> (usize, usize) {
+        (line_index % self.sets, line_index / self.sets)
     }
 
-    /// First word of `slot`.
+    /// First word of `line_index`.
     #[inline(always)]
-    pub(crate) fn row(&self, slot: usize) -> usize {
-        self.rows + slot * LINE
+    pub(crate) fn row(&self, line_index: usize) -> usize {
+        self.rows + line_index * LINE
     }
 }
 
@@ -177,7 +177,7 @@ pub(crate) struct Sub {
     pub(crate) first_set: usize,
     /// The sets that its keys fill first. Without a front, these are all its sets.
     pub(crate) front: Front,
-    /// Slots of a row.
+    /// Lines of a row.
     pub(crate) lines: usize,
     /// Words of a row, without the heads of its tail lines.
     pub(crate) words: usize,
@@ -247,10 +247,10 @@ impl Sub {
         }
     }
 
-    /// First word of row `slot`.
+    /// First word of row `line_index`.
     #[inline(always)]
-    pub(crate) fn row(&self, slot: usize) -> usize {
-        self.pool.row(slot)
+    pub(crate) fn row(&self, line_index: usize) -> usize {
+        self.pool.row(line_index)
     }
 
     /// Offset of a row's word `i`, from [`RING`] on. It skips the head of each tail line.
@@ -307,7 +307,7 @@ impl Layout {
         let mut next_set = 0usize;
         for sub in &mut subs {
             sub.pool = pool;
-            sub.large = pool.slots() >= LARGE_FROM_ROWS;
+            sub.large = pool.line_count() >= LARGE_FROM_ROWS;
             // Long and short rows fill a set from opposite ends, which limits fragmentation.
             sub.from_top = sub.lines > shortest;
             sub.sets = (sets / sub.lines) as u64;
@@ -323,7 +323,7 @@ impl Layout {
             }
             sub.front = Front::all_of(sub);
         }
-        let dirty0_words = pool.slots().div_ceil(64);
+        let dirty0_words = pool.line_count().div_ceil(64);
         let dirty1_words = dirty0_words.div_ceil(64);
         let dirty0 = take(&mut end, dirty0_words);
         let dirty1 = take(&mut end, dirty1_words);
@@ -332,7 +332,7 @@ impl Layout {
         }
         let capacities: u64 = subs.iter().map(Sub::capacity).sum();
         Ok(Layout {
-            rows: capacities.min((pool.slots() / shortest) as u64),
+            rows: capacities.min((pool.line_count() / shortest) as u64),
             version: VERSION,
             digest: digest(&subs, rules, words),
             subs: subs.into(),
@@ -376,7 +376,7 @@ impl Layout {
 /// Describes each rule.
 ///
 /// A token bucket is identified by its *lineage*, a hash that does not depend on its rate or burst,
-/// so its rows survive a change of either. It also counts in short time slots instead of epochs.
+/// so its rows survive a change of either. It also counts in short intervals instead of epochs.
 fn subs_of(rules: &[SubSpec]) -> Result<Vec<Sub>, TableError> {
     if rules.is_empty() {
         return Err(TableError::NoRules);
@@ -392,7 +392,7 @@ fn subs_of(rules: &[SubSpec]) -> Result<Vec<Sub>, TableError> {
     for sub in &mut subs {
         if let Some(lineage) = sub.plan.lineage() {
             sub.identity = CounterIdentity(u128::from(lineage).to_le_bytes());
-            sub.plan = sub.plan.map_bucket(GcraPlan::in_slots);
+            sub.plan = sub.plan.map_bucket(GcraPlan::in_intervals);
         }
     }
     Ok(subs)
@@ -407,16 +407,16 @@ fn take(end: &mut usize, words: usize) -> usize {
 /// The rows for a rule that declares a `cardinality` of this many keys: 125% of them, rounded up to
 /// a whole set. 100 keys get 128 rows.
 pub(crate) fn rows_for(keys: u32) -> u64 {
-    let rows = (u64::from(keys) * SLOTS_PERCENT).div_ceil(100);
+    let rows = (u64::from(keys) * ROWS_PERCENT).div_ceil(100);
     rows.max(1).next_multiple_of(WAYS as u64)
 }
 
 /// The memory that one set costs, with its tags and dirty bits. The unit is a 64th of a word, that
 /// is one bit.
-fn set_cost_64ths(slot_words: usize) -> u64 {
-    // The slots, a line of tags, a word each of `refs` and `recent`, and the dirty bits: 16 of
+fn set_cost_64ths(row_words: usize) -> u64 {
+    // The lines, a line of tags, a word each of `refs` and `recent`, and the dirty bits: 16 of
     // level 0 and, rounded up, one of level 1.
-    ((WAYS * slot_words.next_multiple_of(LINE) + TAG_LINE + 2) * 64 + WAYS + 1) as u64
+    ((WAYS * row_words.next_multiple_of(LINE) + TAG_LINE + 2) * 64 + WAYS + 1) as u64
 }
 
 /// The sets that fit into `words`: at least a line for each rule, and a set of the longest rows.
@@ -454,9 +454,9 @@ fn sets_in(words: usize, subs: &[Sub]) -> Result<usize, TableError> {
     Ok(index(sets.min(usable.unwrap_or(sets)).min(SETS_MAX)))
 }
 
-/// The words of `sets` sets of such slots, and `fixed` more.
-fn words_for(fixed: usize, sets: u64, slot_words: usize) -> usize {
-    fixed.saturating_add(index((sets * set_cost_64ths(slot_words)).div_ceil(64)))
+/// The words of `sets` sets of such lines, and `fixed` more.
+fn words_for(fixed: usize, sets: u64, row_words: usize) -> usize {
+    fixed.saturating_add(index((sets * set_cost_64ths(row_words)).div_ceil(64)))
 }
 
 fn too_small(have: usize, need: usize, rules: usize) -> TableError {

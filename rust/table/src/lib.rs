@@ -246,10 +246,9 @@ impl<M: Mem> Table<M> {
         Some(&self.sub(rule)?.plan)
     }
 
-    /// The slots that one pass of [`Table::scrub`] visits. A *slot* is 64 bytes of the table, and a
-    /// long row takes several.
-    pub fn slots(&self) -> u64 {
-        self.layout.pool.slots() as u64
+    /// The 64-byte lines that one pass of [`Table::scrub`] visits. A long row takes several.
+    pub fn line_count(&self) -> u64 {
+        self.layout.pool.line_count() as u64
     }
 
     #[inline(always)]

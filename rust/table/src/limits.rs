@@ -1,7 +1,7 @@
 //! The table's bounds and tunables. Names end in their unit.
 //!
 //! The table is a set-associative cache: its *pool* is divided into *sets* of 16 *ways*, each a
-//! slot of one 64-byte line. A key's *row* takes one or more lines, and its *head* word holds the
+//! line of one 64-byte line. A key's *row* takes one or more lines, and its *head* word holds the
 //! current count. An *epoch* is one time bucket of a window, and is *closed* once it has ended. A
 //! key may use two sets. A rule is *capped* if it declares a `cardinality`, the number of its keys.
 //! A *remote total* is the other members' count for one epoch. A *private* table belongs to one
@@ -11,7 +11,7 @@
 /// does not, so that it becomes resident only as it fills.
 pub const HUGE_FROM_BYTES: usize = 128 << 20;
 
-/// A pool of at least this many slots exceeds the CPU caches, and is prefetched.
+/// A pool of at least this many lines exceeds the CPU caches, and is prefetched.
 pub const LARGE_FROM_ROWS: usize = 1 << 17;
 
 /// Rules a table can hold.
@@ -20,12 +20,12 @@ pub const RULES_MAX: usize = u16::MAX as usize;
 /// Ways of a set.
 pub const WAYS: usize = 16;
 
-/// The most sets in a pool, so that slot numbers fit in 32 bits.
+/// The most sets in a pool, so that line numbers fit in 32 bits.
 pub const SETS_MAX: u64 = 1 << 27;
 
 /// A rule may hold this percentage of its declared cardinality in rows, so that two sets of sixteen
 /// ways rarely overflow.
-pub const SLOTS_PERCENT: u64 = 125;
+pub const ROWS_PERCENT: u64 = 125;
 
 /// A new key considers its second set only when the first has this many rows, per 16 ways.
 pub const FIRST_SET_FILL_WAYS: usize = 12;

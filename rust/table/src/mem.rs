@@ -169,7 +169,7 @@ pub enum Fault {
     SkipRescan,
     /// No fence between publishing a claim and the rescan (weak memory only).
     SkipClaimFence,
-    /// The rescan continues with the next slot after failing to cancel a rival claim.
+    /// The rescan continues with the next line after failing to cancel a rival claim.
     IgnoreFailedKill,
     /// The tag is set after the row went live, so that a rescan may not see the row.
     TagAfterLive,

@@ -2,7 +2,7 @@
 //! table.
 //!
 //! A large table is too slow to scan, so each function looks at evenly spread sets (groups of 16
-//! slots) and extrapolates. Keys are hashed over the sets, which makes that a fair sample. Expired
+//! lines) and extrapolates. Keys are hashed over the sets, which makes that a fair sample. Expired
 //! rows stay in the table until they are reused, so a rule's row count alone would be too high.
 
 use gabion_rule::{Key, RuleIdx};
@@ -26,7 +26,7 @@ impl<M: Mem> Table<M> {
     }
 
     /// Estimates a rule's unexpired keys from its row count and the share of expired rows among at
-    /// most `rows_max` slots. Unlike [`Occupancy::estimate`], it falls back to the row count when
+    /// most `rows_max` lines. Unlike [`Occupancy::estimate`], it falls back to the row count when
     /// the sample has none of the rule's rows, as with few keys in a large table.
     pub fn live_keys(&self, rule: RuleIdx, now_ns: u64, rows_max: u64) -> u64 {
         let Some(sub) = self.sub(rule) else { return 0 };

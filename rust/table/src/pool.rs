@@ -1,15 +1,14 @@
-//! Identifies the row that occupies a slot of the pool, and counts each rule's rows.
+//! Identifies the row that occupies a line of the pool, and counts each rule's rows.
 //!
-//! All rules share one *pool* of 64-byte lines, and a *slot* is the position of a line. A row's
-//! first line has two key words, which also name its rule, and a *head* with its state and its
-//! *generation*, which rises with each reuse. A long row continues in *tail* lines, whose heads
-//! hold the row's generation and the distance to the first line. Freeing the first line thus frees
-//! the tails, without a write to them.
+//! All rules share one *pool* of 64-byte lines. A row's first line has two key words, which also
+//! name its rule, and a *head* with its state and its *generation*, which rises with each reuse. A
+//! long row continues in *tail* lines, whose heads hold the row's generation and the distance to
+//! the first line. Freeing the first line thus frees the tails, without a write to them.
 //!
 //! Another worker can reuse a row while it is read, so the key words are trusted only if they carry
 //! the generation of the head. spec: adm-34
 //!
-//! A `Sub` describes the rows of one rule, and a `Spot` is a slot with its head as last read. Slots
+//! A `Sub` describes the rows of one rule, and a `Spot` is a line with its head as last read. Lines
 //! are grouped into *sets* of 16 *ways*.
 //!
 //! To limit fragmentation, the shortest rows fill a set from its first way, and longer rows from
@@ -30,9 +29,9 @@ pub(crate) struct Row<'t> {
     pub(crate) spot: Spot,
 }
 
-/// What a slot belongs to. For a tail line, the spot is that of the row's first line.
+/// What a line belongs to. For a tail line, the spot is that of the row's first line.
 pub(crate) enum Occupant<'t> {
-    /// The slot is free.
+    /// The line is free.
     Nobody,
     /// A worker is taking the row for a key, and has not finished.
     Claim(Spot),
@@ -43,15 +42,15 @@ pub(crate) enum Occupant<'t> {
 }
 
 impl<M: Mem> Table<M> {
-    /// Loads a slot's head.
-    pub(crate) fn spot(&self, pool: &Pool, slot: usize) -> Spot {
-        let head = self.mem.load(pool.row(slot) + HEAD);
-        Spot { slot, head }
+    /// Loads a line's head.
+    pub(crate) fn spot(&self, pool: &Pool, line_index: usize) -> Spot {
+        let head = self.mem.load(pool.row(line_index) + HEAD);
+        Spot { line_index, head }
     }
 
     /// The row that starts at `spot`; `None` when its key words are of another generation.
     pub(crate) fn identify(&self, pool: &Pool, spot: Spot) -> Option<Row<'_>> {
-        let [a, b] = [KEY_A, KEY_B].map(|i| self.mem.load(pool.row(spot.slot) + i));
+        let [a, b] = [KEY_A, KEY_B].map(|i| self.mem.load(pool.row(spot.line_index) + i));
         // The top byte of each key word is one byte of the rule index.
         let marked = u16::from_le_bytes([a, b].map(|word| word.to_be_bytes()[0]));
         let sub = self.sub(marked)?;
@@ -59,19 +58,23 @@ impl<M: Mem> Table<M> {
         // The key words are whole if encoding this rule, key and generation gives them again.
         let whole = sub.key_words(sub.format.generation(spot.head), key) == [a, b];
         // Key words of two generations could name a rule whose rows do not fit here.
-        (whole && spot.slot + sub.lines <= pool.slots()).then_some(Row { sub, key, spot })
+        (whole && spot.line_index + sub.lines <= pool.line_count()).then_some(Row {
+            sub,
+            key,
+            spot,
+        })
     }
 
-    /// The live row that starts at `slot`.
-    pub(crate) fn live_row(&self, pool: &Pool, slot: usize) -> Option<Row<'_>> {
-        let spot = self.spot(pool, slot);
+    /// The live row that starts at `line_index`.
+    pub(crate) fn live_row(&self, pool: &Pool, line_index: usize) -> Option<Row<'_>> {
+        let spot = self.spot(pool, line_index);
         if !NARROW.is_live(spot.head) {
             return None;
         }
         self.identify(pool, spot)
     }
 
-    /// The live rows that start in `set`. Slots that were never used are not touched.
+    /// The live rows that start in `set`. Lines that were never used are not touched.
     pub(crate) fn rows_in<'t>(
         &'t self,
         pool: &'t Pool,
@@ -79,11 +82,11 @@ impl<M: Mem> Table<M> {
     ) -> impl Iterator<Item = Row<'t>> {
         (0..pool.ways)
             .filter(move |&way| self.was_used(pool, set, way))
-            .filter_map(move |way| self.live_row(pool, pool.slot(set, way)))
+            .filter_map(move |way| self.live_row(pool, pool.line_index(set, way)))
     }
 
-    /// Whether a key has ever claimed the slot. That shows in its *tag*, the key's fingerprint,
-    /// which is stored apart from the lines. Skipping unused slots keeps their pages from becoming
+    /// Whether a key has ever claimed the line. That shows in its *tag*, the key's fingerprint,
+    /// which is stored apart from the lines. Skipping unused lines keeps their pages from becoming
     /// resident.
     pub(crate) fn was_used(&self, pool: &Pool, set: usize, way: usize) -> bool {
         tag_half(self.mem.load(pool.tags + set * TAG_LINE + way / 2), way) != 0
@@ -99,7 +102,10 @@ impl<M: Mem> Table<M> {
             // line is claimed before its tail, so another generation there means that the row has
             // ended. Only the 8 bits of a generation that all head formats have are compared.
             // `planted` is true only when the model checker injects a bug.
-            first = self.spot(pool, line.slot.saturating_sub(index(line.head & TAT_MASK)));
+            first = self.spot(
+                pool,
+                line.line_index.saturating_sub(index(line.head & TAT_MASK)),
+            );
             let differs = fmt.generation(first.head ^ line.head) & COMMON_GEN_MASK != 0;
             if differs || self.mem.planted(Fault::TailLooksFree) {
                 return Occupant::Nobody;
@@ -110,7 +116,9 @@ impl<M: Mem> Table<M> {
             State::Pending => Occupant::Claim(first),
             State::Live => match self.identify(pool, first) {
                 // The generation has wrapped, and now belongs to a shorter row.
-                Some(row) if first.slot + row.sub.lines <= line.slot => Occupant::Nobody,
+                Some(row) if first.line_index + row.sub.lines <= line.line_index => {
+                    Occupant::Nobody
+                }
                 Some(row) => Occupant::Live(row),
                 None => Occupant::Changed,
             },
@@ -119,7 +127,7 @@ impl<M: Mem> Table<M> {
 
     /// Frees a live row, tail lines included. False when its head has changed.
     pub(crate) fn release(&self, sub: &Sub, spot: Spot) -> bool {
-        let at = sub.row(spot.slot) + HEAD;
+        let at = sub.row(spot.line_index) + HEAD;
         let empty = sub.format.emptied(spot.head);
         let released = self.mem.cas(at, spot.head, empty).is_ok();
         if released {

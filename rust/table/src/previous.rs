@@ -55,7 +55,7 @@ impl<M: Mem> Table<M> {
 
     /// The count in word `i` of a row, if it is of that row and of `epoch`.
     fn count_in(&self, sub: &Sub, spot: Spot, i: usize, epoch: u64) -> u64 {
-        let word = self.mem.load(sub.row(spot.slot) + sub.offset(i));
+        let word = self.mem.load(sub.row(spot.line_index) + sub.offset(i));
         let is_of_row = tagged_is_of(word, sub.format.generation(spot.head));
         if is_of_row && epoch_ahead(&self.mem, tagged_epoch(word), epoch) == 0 {
             tagged_count(word).into()

@@ -2,7 +2,7 @@
 //! [front](crate::front). Each set has a cache line of fingerprints (*tags*) that is searched
 //! before any row is read.
 //!
-//! A set has 16 slots, and its tags are stored two to a word. A tag only suggests a match, since
+//! A set has 16 lines, and its tags are stored two to a word. A tag only suggests a match, since
 //! fingerprints collide and a freed row keeps its tag, so the row's key words decide. A [`Sub`]
 //! describes the rows of one rule, and a [`Spot`] is a row with its head word as last read. A
 //! lookup writes nothing, except that during a migration a miss copies the key's row from the
@@ -242,7 +242,7 @@ impl<M: Mem> Table<M> {
         let mut missed = 0u64;
         for (at, mix) in mixes.enumerate() {
             match self.first_tagged(sub, mix.likeliest(sub, has_many_rows), mix.fp_twice()) {
-                Some(slot) => self.mem.prefetch(pool.row(slot)),
+                Some(line_index) => self.mem.prefetch(pool.row(line_index)),
                 None => {
                     self.mem.prefetch(pool.tags + mix.second(sub) * TAG_LINE);
                     missed |= 1 << at;
@@ -253,25 +253,25 @@ impl<M: Mem> Table<M> {
             let mix = Mix::of(sub, keys[missed.trailing_zeros() as usize]);
             missed &= missed - 1;
             let tagged = self.first_tagged(sub, mix.second(sub), mix.fp_twice());
-            // The tag of a slot that was never used is 0.
+            // The tag of a line that was never used is 0.
             let unused = || self.first_tagged(sub, mix.likeliest(sub, has_many_rows), 0);
-            if let Some(slot) = tagged.or_else(unused) {
-                self.mem.prefetch(pool.row(slot));
+            if let Some(line_index) = tagged.or_else(unused) {
+                self.mem.prefetch(pool.row(line_index));
                 // The word that records the row's last denial.
-                self.mem.prefetch(pool.refs + slot / REFS_A_WORD);
+                self.mem.prefetch(pool.refs + line_index / REFS_A_WORD);
             }
         }
     }
 
-    /// The first slot of `set` with this fingerprint. It may be free, or hold another key.
+    /// The first line of `set` with this fingerprint. It may be free, or hold another key.
     #[inline(always)]
     pub(crate) fn first_tagged(&self, sub: &Sub, set: usize, fp_twice: u64) -> Option<usize> {
         let line = sub.pool.tags + set * TAG_LINE;
         let way = self.mem.first_tag(line, sub.pool.tag_words, fp_twice)?;
-        Some(sub.pool.slot(set, way))
+        Some(sub.pool.line_index(set, way))
     }
 
-    /// The first row of `key` in one set, other than the slot `except`. With `usize::MAX`, no slot
+    /// The first row of `key` in one set, other than the line `except`. With `usize::MAX`, no line
     /// is left out.
     #[inline(always)]
     pub(crate) fn find_in(
@@ -289,11 +289,11 @@ impl<M: Mem> Table<M> {
             while hits != 0 {
                 // Bits 31 and 63 flag the low and the high half; `>> 5` makes them 0 and 1.
                 let way = i * 2 + (hits.trailing_zeros() >> 5) as usize;
-                let slot = sub.pool.slot(set, way);
-                if slot != except
-                    && let Some(head) = self.row_of(sub, fmt, slot, key)
+                let line_index = sub.pool.line_index(set, way);
+                if line_index != except
+                    && let Some(head) = self.row_of(sub, fmt, line_index, key)
                 {
-                    return Some(Spot { slot, head });
+                    return Some(Spot { line_index, head });
                 }
                 hits &= hits - 1;
             }
@@ -301,15 +301,21 @@ impl<M: Mem> Table<M> {
         None
     }
 
-    /// The head (state word) of row `slot`, if the row is live or pending for `key`.
+    /// The head (state word) of row `line_index`, if the row is live or pending for `key`.
     ///
     /// The head is loaded before the key words. Key words with its generation were written by the
     /// claim that began that generation, and no other key is ever written with it. So the head
     /// belongs to `key`, and so does every later head of the same generation. spec: adm-24
     #[inline(always)]
-    pub(crate) fn row_of(&self, sub: &Sub, fmt: HeadFormat, slot: usize, key: Key) -> Option<u64> {
+    pub(crate) fn row_of(
+        &self,
+        sub: &Sub,
+        fmt: HeadFormat,
+        line_index: usize,
+        key: Key,
+    ) -> Option<u64> {
         const { assert!(KEY_A == 0 && KEY_B == 1 && HEAD == 2) };
-        let [a, b, head] = self.mem.load3(sub.row(slot));
+        let [a, b, head] = self.mem.load3(sub.row(line_index));
         let [our_a, our_b] = sub.key_words(fmt.generation(head), key);
         let ours = a == our_a && b == our_b && fmt.is_taken(head);
         ours.then_some(head)

@@ -15,9 +15,9 @@
 //! of a window.
 //!
 //! A `Sub` describes the rows of one rule. A row's *head* word holds a window's local count, or the
-//! time at which a token bucket is full again (TAT). A token bucket also records its local
-//! hits by *slot*, a short interval of time, for the driver to collect. A charge with
-//! `Act::Saturate` is recorded whatever the limit, and one with `Act::Enforce` only if it fits.
+//! time at which a token bucket is full again (TAT). A token bucket also records its local hits by
+//! interval of time, for the driver to collect. A charge with `Act::Saturate` is recorded whatever
+//! the limit, and one with `Act::Enforce` only if it fits.
 //!
 //! A refund is cut to what the member sees as used. Refunds that race at several members can still
 //! exceed the usage, which then reads as zero until later hits of that epoch make up for it.
@@ -34,7 +34,7 @@ use crate::row::ByAge;
 use crate::word::{NARROW, TAT_MASK, tat_ahead, with_tat};
 use crate::{Charge, Table};
 
-/// Tells how many local hits of a key the driver has collected, in the slot of the given time.
+/// Tells how many local hits of a key the driver has collected, in the interval of the given time.
 pub type Announced<'a> = &'a dyn Fn(Key, u64) -> u32;
 
 /// A rule's bit in [`AT_REFUNDS`], chosen by a hash that identifies its counters across reloads.
@@ -184,7 +184,7 @@ impl<M: Mem> Table<M> {
             return 0;
         };
         let mut missing = 0;
-        for (at_ns, hits) in self.local_slots(sub, plan, spot, now_ns) {
+        for (at_ns, hits) in self.local_intervals(sub, plan, spot, now_ns) {
             missing += u64::from(hits.saturating_sub(announced(key, at_ns)));
         }
         missing << plan.tick_shift()
@@ -305,17 +305,17 @@ impl<M: Mem> Table<M> {
         // No more than the debt is refunded. A hit that has partly refilled counts as a whole one.
         let hits = u32::try_from(ticks.div_ceil(1 << plan.tick_shift())).ok()?;
         // Recorded first, so that a driver that sees the lower debt does not raise it again.
-        let mut slots = [None; 2];
+        let mut line_indexes = [None; 2];
         if ticks > 0 {
-            slots = [
+            line_indexes = [
                 self.record_local(sub, plan, Key::REFUND_MARK, 1, now_ns),
                 self.record_local(sub, plan, key.refunds(), hits, now_ns),
             ];
         }
         self.lower(sub, plan, key, now_ns, &|debt| debt.saturating_sub(ticks));
         // Flag the two rows for the driver, now that the debt has been lowered.
-        for slot in slots.into_iter().flatten() {
-            self.mark_reserved(slot);
+        for line_index in line_indexes.into_iter().flatten() {
+            self.mark_reserved(line_index);
         }
         Some(hits)
     }
@@ -333,7 +333,7 @@ impl<M: Mem> Table<M> {
         let spot = self.live_or_claimed(sub, key, now_ns).ok()?;
         self.note_first_hit(sub, plan, spot, now_ns);
         self.add_local(sub, plan, NARROW, spot, hits, now_ns);
-        Some(spot.slot)
+        Some(spot.line_index)
     }
 
     /// Replaces a token bucket's debt by what `new` makes of it, which must not be higher. It
@@ -350,7 +350,10 @@ impl<M: Mem> Table<M> {
                 return;
             }
             let head = with_tat(spot.head, now.wrapping_add(lowered));
-            match self.mem.cas(sub.row(spot.slot) + HEAD, spot.head, head) {
+            match self
+                .mem
+                .cas(sub.row(spot.line_index) + HEAD, spot.head, head)
+            {
                 Err(head) if NARROW.same_owner(head, spot.head) => spot.head = head,
                 _ => return,
             }

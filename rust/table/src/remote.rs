@@ -112,7 +112,7 @@ impl<M: Mem> Table<M> {
     fn raise(&self, sub: &Sub, spot: Spot, epoch: u64, total: u64) -> Publish {
         let total = u32::try_from(total).unwrap_or(u32::MAX);
         let fmt = sub.format;
-        let base = sub.row(spot.slot);
+        let base = sub.row(spot.line_index);
         let generation = fmt.generation(spot.head);
         let at = base + sub.offset(sub.remote_at + remote_index(sub, epoch));
         loop {

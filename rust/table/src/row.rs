@@ -115,7 +115,7 @@ impl<M: Mem> Table<M> {
         let current = if time.head_age == 0 { count } else { 0 };
         // A fixed window has only one remote word to add to the head.
         let (used, oldest_age) = if plan.closed == 0 {
-            let at = sub.row(spot.slot) + sub.remote_at + remote_index(sub, time.epoch);
+            let at = sub.row(spot.line_index) + sub.remote_at + remote_index(sub, time.epoch);
             let word = self.mem.load(at);
             // The high half of a word is its generation and epoch, so one comparison checks both.
             let of_now = tagged(fmt.generation(spot.head), time.epoch, 0) >> 32;
@@ -184,7 +184,7 @@ impl<M: Mem> Table<M> {
         if head_age <= closed {
             f(time.head_age, count);
         }
-        let base = sub.row(spot.slot);
+        let base = sub.row(spot.line_index);
         // Only closed buckets older than the head count. A word for the head's own epoch was
         // written by a worker that is about to advance the head, which still has that count.
         for i in RING..RING + sub.ring {
@@ -292,7 +292,7 @@ impl<M: Mem> Table<M> {
         let time = self.head_time(sub, fmt, spot.head, now);
         let count = if time.void { 0 } else { fmt.count(spot.head) };
         let mut own = counted_part(plan, time.into_ns, time.head_age, count);
-        let base = sub.row(spot.slot);
+        let base = sub.row(spot.line_index);
         let generation = fmt.generation(spot.head);
         for i in RING..RING + sub.ring {
             let word = self.mem.load(base + sub.offset(i));
@@ -314,7 +314,7 @@ impl<M: Mem> Table<M> {
     #[inline(always)]
     pub(crate) fn still_alive(&self, sub: &Sub, fmt: HeadFormat, spot: Spot) -> bool {
         self.mem.planted(Fault::RejectSkipsRecheck)
-            || fmt.same_owner(self.mem.load(sub.row(spot.slot) + HEAD), spot.head)
+            || fmt.same_owner(self.mem.load(sub.row(spot.line_index) + HEAD), spot.head)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Scans of the whole table: the periodic scrub, and the rewind after a clock step.
 //!
 //! The *driver* (the gossip thread) normally runs both, in small steps. Each key has a *row* of
-//! words, which starts in one *slot* of the table, and an *epoch* is the number of a time bucket.
+//! words, which starts in one *line* of the table, and an *epoch* is the number of a time bucket.
 //!
 //! A row stores only the low 22 bits of an epoch number, and 46 bits of a token bucket's time. They
 //! are compared by serial number arithmetic, which is correct within half a wrap period, so a word
@@ -10,10 +10,10 @@
 //! caller must visit every row within a quarter period of the shortest bucket, even without gossip.
 //! For buckets of 1 ms that is 17 minutes.
 //!
-//! The scrub reads no slot that was never used, and only the header of a table without claims, so
+//! The scrub reads no line that was never used, and only the header of a table without claims, so
 //! unused memory does not become resident.
 //!
-//! Slots are grouped into *sets* of 16 *ways*, and a slot has a *tag* (a key's fingerprint) once it
+//! Lines are grouped into *sets* of 16 *ways*, and a line has a *tag* (a key's fingerprint) once it
 //! has been used. To *claim* a row is to take it for a new key, and the row's *head* word is
 //! *pending* meanwhile. A `Sub` describes the rows of one rule.
 // defines: adm-22
@@ -31,14 +31,14 @@ use gabion_rule::{Key, RuleIdx};
 use std::ops::Range;
 
 impl<M: Mem> Table<M> {
-    /// Visits `rows` slots from `cursor`, which may start anywhere and wraps. Calls `f` with the
+    /// Visits `rows` lines from `cursor`, which may start anywhere and wraps. Calls `f` with the
     /// local counts of live rows, like [`Table::drain_dirty`], so that the caller can find hits
     /// that it has not replicated yet.
     pub fn scrub(&self, cursor: &mut u64, rows: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
         let pool = &self.layout.pool;
-        let total = pool.slots();
+        let total = pool.line_count();
         if self.is_unused() {
-            // Nothing needs to be read, but the cursor advances as if the slots had been visited.
+            // Nothing needs to be read, but the cursor advances as if the lines had been visited.
             *cursor = (*cursor % total as u64 + rows.min(total) as u64) % total as u64;
             return;
         }
@@ -50,13 +50,13 @@ impl<M: Mem> Table<M> {
             let first_way = position % pool.ways;
             let count = left.min(pool.ways - first_way);
             // The dirty bitmap flags changed rows for the driver, in two levels. A worker that is
-            // killed can leave only one level set, so repair one word of it per 64 slots.
+            // killed can leave only one level set, so repair one word of it per 64 lines.
             if position.next_multiple_of(64) < position + count {
                 self.repair_mark(position.div_ceil(64));
             }
             for way in first_way..first_way + count {
                 if self.was_used(pool, set, way) {
-                    self.scrub_row(pool, pool.slot(set, way), now_ns, f);
+                    self.scrub_row(pool, pool.line_index(set, way), now_ns, f);
                 }
             }
             position = (position + count) % total;
@@ -66,14 +66,15 @@ impl<M: Mem> Table<M> {
     }
 
     /// Whether no row was ever claimed. Reading shared memory makes it resident, so a scan skips
-    /// such a table, and in any other the slots without a tag.
+    /// such a table, and in any other the lines without a tag.
     fn is_unused(&self) -> bool {
         self.stat(Stat::Claims) == 0 && self.stat(Stat::Live) == 0
     }
 
-    /// Adjusts the rows in `slots` to a clock that stepped back `by_ns` to `now_ns`. The driver
-    /// runs this over the whole table at full speed when cluster time steps back by more than 50
-    /// ms, and meanwhile makes no *checkpoints*, the replicated records of a token bucket's debt.
+    /// Adjusts the rows in `line_indexes` to a clock that stepped back `by_ns` to `now_ns`. The
+    /// driver runs this over the whole table at full speed when cluster time steps back by more
+    /// than 50 ms, and meanwhile makes no *checkpoints*, the replicated records of a token bucket's
+    /// debt.
     ///
     /// A token bucket, whose debt the driver computes from the times of all members' hits, moves
     /// back with the clock. A window whose head is now in the future is freed, unless it is
@@ -83,7 +84,7 @@ impl<M: Mem> Table<M> {
     // defines: pmp-14
     pub fn rewind(
         &self,
-        slots: Range<usize>,
+        line_indexes: Range<usize>,
         by_ns: u64,
         now_ns: u64,
         f: &mut dyn FnMut(RuleIdx, Key),
@@ -92,14 +93,14 @@ impl<M: Mem> Table<M> {
             return;
         }
         let pool = &self.layout.pool;
-        for slot in slots.start..slots.end.min(pool.slots()) {
-            let (set, way) = pool.set_and_way(slot);
+        for line_index in line_indexes.start..line_indexes.end.min(pool.line_count()) {
+            let (set, way) = pool.set_and_way(line_index);
             if !self.was_used(pool, set, way) {
                 continue;
             }
             // Repeats when a worker changes the head before it is freed.
             for _ in 0..CLAIM_ATTEMPTS_MAX {
-                let Some(Row { sub, key, spot }) = self.live_row(pool, slot) else {
+                let Some(Row { sub, key, spot }) = self.live_row(pool, line_index) else {
                     break;
                 };
                 match self.rewind_row(sub, spot, by_ns, now_ns) {
@@ -114,16 +115,16 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Frees a slot's abandoned claim or expired row. A row that is still in use has its old words
+    /// Frees a line's abandoned claim or expired row. A row that is still in use has its old words
     /// cleared, and its counts passed to `f`.
-    fn scrub_row(&self, pool: &Pool, slot: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
+    fn scrub_row(&self, pool: &Pool, line_index: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
         // Every format has the state in the same bits.
         let fmt = NARROW;
-        let at = pool.row(slot) + HEAD;
+        let at = pool.row(line_index) + HEAD;
         let head = self.mem.load(at);
         let empty = fmt.emptied(head);
         match fmt.state(head) {
-            // A tail is a later slot of a long row, which is scrubbed from its first slot.
+            // A tail is a later line of a long row, which is scrubbed from its first line.
             State::Empty | State::Tail => {}
             State::Pending => {
                 // A claim that has lasted over 2 s was abandoned by a killed or stopped worker.
@@ -136,7 +137,8 @@ impl<M: Mem> Table<M> {
             }
             State::Live => {
                 // This fails if the row has been given to another key since its head was read.
-                let Some(Row { sub, spot, .. }) = self.identify(pool, Spot { slot, head }) else {
+                let Some(Row { sub, spot, .. }) = self.identify(pool, Spot { line_index, head })
+                else {
                     return;
                 };
                 let worth = self.worth(sub, sub.format, spot, now_ns);
@@ -150,11 +152,11 @@ impl<M: Mem> Table<M> {
                 }
                 // A recent denial protects a row from eviction. Its mark has only three bits of its
                 // epoch, so an old mark would look recent again.
-                if !self.denied_recently(sub, slot, now_ns) {
-                    self.clear_denial(sub, slot);
+                if !self.denied_recently(sub, line_index, now_ns) {
+                    self.clear_denial(sub, line_index);
                 }
                 self.clear_old(sub, spot, now_ns);
-                self.export(slot, now_ns, f);
+                self.export(line_index, now_ns, f);
             }
         }
     }
@@ -162,7 +164,7 @@ impl<M: Mem> Table<M> {
     /// Clears a live row's old words before their epoch number can wrap.
     fn clear_old(&self, sub: &Sub, spot: Spot, now_ns: u64) {
         let fmt = sub.format;
-        let base = sub.row(spot.slot);
+        let base = sub.row(spot.line_index);
         let now = sub.plan.epoch_of(now_ns);
         for i in RING..sub.remote_at + sub.remote {
             let word = self.mem.load(base + sub.offset(i));

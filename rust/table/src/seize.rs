@@ -32,11 +32,11 @@ impl<M: Mem> Table<M> {
     /// Makes the chosen row pending in a new generation; `None` when it loses a race.
     pub(crate) fn seize(&self, sub: &Sub, victim: Victim<'_>, now_ns: u64) -> Option<Spot> {
         let fmt = sub.format;
-        let slot = victim.line.slot;
+        let line_index = victim.line.line_index;
         let mut lines = [victim.line; ROW_LINES_MAX];
         let lines = lines.get_mut(..sub.lines)?;
         for (n, line) in lines.iter_mut().enumerate().skip(1) {
-            *line = self.spot(&sub.pool, slot + n);
+            *line = self.spot(&sub.pool, line_index + n);
         }
         // The injectable bug that would keep the old generation, for this kind of victim.
         let keeps = match fmt.state(victim.line.head) {
@@ -73,17 +73,19 @@ impl<M: Mem> Table<M> {
                 false
             };
             if !is_taken {
-                let _ = self.mem.cas(sub.row(slot) + HEAD, head, fmt.emptied(head));
+                let _ = self
+                    .mem
+                    .cas(sub.row(line_index) + HEAD, head, fmt.emptied(head));
                 return None;
             }
         }
-        Some(Spot { slot, head })
+        Some(Spot { line_index, head })
     }
 
     /// Gives one line the head `new`, which ends the row that it belonged to.
     fn take(&self, sub: &Sub, victim: Victim<'_>, new: u64, now_ns: u64) -> bool {
         let Victim { line, evictee, .. } = victim;
-        let at = sub.row(line.slot) + HEAD;
+        let at = sub.row(line.line_index) + HEAD;
         // The row that owns this tail starts in another line, and must be ended there.
         if sub.format.state(line.head) == State::Tail {
             if !self.evict(sub, evictee, now_ns) {
@@ -105,7 +107,7 @@ impl<M: Mem> Table<M> {
             Evictee::Claim(spot) => (spot, NARROW),
             Evictee::Row(row, _) => (row.spot, row.sub.format),
         };
-        let at = sub.row(spot.slot) + HEAD;
+        let at = sub.row(spot.line_index) + HEAD;
         let ended = self.mem.cas(at, spot.head, fmt.emptied(spot.head)).is_ok();
         if ended {
             self.count_loss(evictee, now_ns);
@@ -143,7 +145,7 @@ impl<M: Mem> Table<M> {
         if worth.is_used {
             // Only the hits that the gossip thread has collected can have reached a peer, and a
             // dirty row has others. That is told apart only for quotas.
-            let is_announced = !sub.priority.is_quota() || !self.is_dirty(row.spot.slot);
+            let is_announced = !sub.priority.is_quota() || !self.is_dirty(row.spot.line_index);
             let loss = if is_announced {
                 Loss::Here
             } else {

@@ -53,7 +53,7 @@ impl<M: Mem> Shares<'_, M> {
                 // count is lost. Record that, then restart the head. If the CAS fails, another
                 // worker has restarted it.
                 self.table.forget_before(self.now_ns);
-                let head = self.sub.row(spot.slot) + HEAD;
+                let head = self.sub.row(spot.line_index) + HEAD;
                 let restarted = self.fmt.with(spot.head, view.epoch, 0);
                 let _ = self.table.mem.cas(head, spot.head, restarted);
             }
@@ -100,7 +100,7 @@ impl<M: Mem> Table<M> {
             self.charge_window(sub, plan, fmt, spot, op.hits, op.act, now_ns, shares)?;
         // Report no more as remaining than this member may still admit.
         if let Pacing::Strict { .. } = plan.pacing {
-            let head = self.mem.load(sub.row(spot.slot) + HEAD);
+            let head = self.mem.load(sub.row(spot.line_index) + HEAD);
             if fmt.same_owner(head, spot.head) {
                 let spot = Spot { head, ..spot };
                 let own = self.local_used(sub, plan, fmt, spot, plan.split(now_ns));
@@ -134,7 +134,7 @@ impl<M: Mem> Table<M> {
         }
         // A recent denial protects the row from eviction.
         if act != Act::Read && hits > 0 {
-            self.mark_denied(sub, spot.slot, plan.split(now_ns).0);
+            self.mark_denied(sub, spot.line_index, plan.split(now_ns).0);
         }
         if act == Act::Enforce && hits > 0 {
             self.note(Stat::ShareDenials, 1);

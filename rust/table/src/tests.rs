@@ -212,8 +212,8 @@ fn capacity_matches_the_memory() {
     let t = Table::private(64 << 20, &[declared, fixed(2, 5, S), fixed(3, 5, S)]).unwrap();
     assert_eq!(t.capacity(0), 12_512);
     assert!(t.capacity(1).abs_diff(t.capacity(2)) <= 16);
-    let bytes_a_slot = (64 << 20) as f64 / t.stats().rows as f64;
-    assert!((69.0..70.5).contains(&bytes_a_slot), "{bytes_a_slot}");
+    let bytes_a_row = (64 << 20) as f64 / t.stats().rows as f64;
+    assert!((69.0..70.5).contains(&bytes_a_row), "{bytes_a_row}");
 }
 
 #[test]

@@ -223,33 +223,33 @@ pub struct DirtyRow {
     pub rule: RuleIdx,
     /// Which counter.
     pub key: Key,
-    /// Index of the row in the table: below [`crate::Table::slots`].
+    /// Index of the row in the table: below [`crate::Table::line_count`].
     pub row: u32,
     /// Raised each time the row is given to another key (modulo 2^16, or 2^8 for windows with a
     /// limit of 2^23 or more).
     pub generation: u16,
     /// (full epoch, local hits), newest first. The hits are the row's running total for the epoch,
     /// not an increase. Within a generation and epoch they never decrease, unless the clock steps
-    /// back. For a token bucket, use [`DirtyRow::slots`] instead.
+    /// back. For a token bucket, use [`DirtyRow::intervals`] instead.
     pub counts: [(u64, u32); 2],
     /// The number of valid entries in `counts`: 1 or 2.
     pub n: u8,
 }
 
 impl DirtyRow {
-    /// Marks an epoch of `counts` as the time of the first hit in a *slot*, one of the short
-    /// intervals by which a token bucket groups its hits.
+    /// Marks an epoch of `counts` as the time of the first hit in one of the short intervals by
+    /// which a token bucket groups its hits.
     pub(crate) const TIMED: u64 = 1 << 63;
 
-    /// Whether it is the row of a token bucket, whose counts are [`DirtyRow::slots`].
+    /// Whether it is the row of a token bucket, whose counts are [`DirtyRow::intervals`].
     pub fn is_bucket(&self) -> bool {
         let (epoch, _) = self.counts[0];
         epoch & Self::TIMED != 0
     }
 
-    /// For each time slot, in no particular order, the cluster time of its first local hit and the
+    /// For each interval, in no particular order, the cluster time of its first local hit and the
     /// number of local hits.
-    pub fn slots(&self) -> impl Iterator<Item = (u64, u32)> + '_ {
+    pub fn intervals(&self) -> impl Iterator<Item = (u64, u32)> + '_ {
         let counts = self.counts.iter().take(usize::from(self.n));
         counts
             .map(|&(at, hits)| (at & !Self::TIMED, hits))

@@ -109,7 +109,7 @@ struct Remainder {
 impl Remainder {
     fn in_word(sub: &Sub, spot: Spot, word: usize, epoch: u64) -> Remainder {
         Remainder {
-            at: sub.row(spot.slot) + sub.offset(word),
+            at: sub.row(spot.line_index) + sub.offset(word),
             empty: tagged(sub.format.generation(spot.head), epoch, 0),
         }
     }

@@ -64,10 +64,10 @@ pub(crate) enum State {
     Tail = 3,
 }
 
-/// A row's slot, and its head when it was found.
+/// A row's line, and its head when it was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Spot {
-    pub(crate) slot: usize,
+    pub(crate) line_index: usize,
     pub(crate) head: u64,
 }
 

@@ -1,6 +1,6 @@
 //! Ranks the rows of a rule for eviction. The lowest rank is evicted first.
 //!
-//! When the table has no free slot for a new key, `evict` reads the `Worth` of each row that the
+//! When the table has no free line for a new key, `evict` reads the `Worth` of each row that the
 //! key could replace. A row's *head* word has its local count for the latest *epoch* (time bucket),
 //! and its *ring* has the earlier ones. A token bucket's head has the time at which the bucket is
 //! full again.
@@ -76,16 +76,16 @@ pub(crate) const RANK_EXHAUSTED: u64 = 1 << 41;
 const RANK_DENIED: u64 = 1 << 42;
 
 impl<M: Mem> Table<M> {
-    /// The rank of the row at `slot`. A *dirty* row has hits that the gossip thread has not
+    /// The rank of the row at `line_index`. A *dirty* row has hits that the gossip thread has not
     /// collected, which its eviction would lose for the whole cluster.
-    pub(crate) fn rank(&self, sub: &Sub, worth: &Worth, slot: usize, now_ns: u64) -> u64 {
+    pub(crate) fn rank(&self, sub: &Sub, worth: &Worth, line_index: usize, now_ns: u64) -> u64 {
         let hits = worth.hits.min(u32::MAX.into());
-        let dirty = u64::from(self.is_dirty(slot));
+        let dirty = u64::from(self.is_dirty(line_index));
         // 50 hits in a dirty row with 3 epochs left rank 50 << 9 | 1 << 8 | 3.
         let mut rank = hits << 9 | dirty << 8 | worth.life.min(255);
         if worth.exhausted {
             rank += RANK_EXHAUSTED;
-            if self.denied_recently(sub, slot, now_ns) {
+            if self.denied_recently(sub, line_index, now_ns) {
                 rank += RANK_DENIED;
             }
         }
@@ -110,7 +110,7 @@ impl<M: Mem> Table<M> {
         if closed > 0 {
             let generation = fmt.generation(spot.head);
             for i in RING..RING + sub.ring {
-                let word = self.mem.load(sub.row(spot.slot) + sub.offset(i));
+                let word = self.mem.load(sub.row(spot.line_index) + sub.offset(i));
                 let age = epoch_ahead(&self.mem, view.epoch, tagged_epoch(word)).unsigned_abs();
                 if tagged_is_of(word, generation) && age > view.head_age && age <= closed {
                     local_hits += u64::from(tagged_count(word));
@@ -129,7 +129,7 @@ impl<M: Mem> Table<M> {
             // Each key has its own limit, which the row does not store. So the row counts as
             // exhausted if it denied recently, and the bit length of its count stands for its
             // share. spec: adm-30
-            let denied = view.used > 0 && self.denied_recently(sub, spot.slot, now_ns);
+            let denied = view.used > 0 && self.denied_recently(sub, spot.line_index, now_ns);
             // 31 per bit spreads the 33 lengths of a 32-bit count over the shares from 0 to 1023.
             let bits = u64::from(u64::BITS - hits.leading_zeros());
             (denied, (bits * 31).min(1023))
@@ -170,7 +170,7 @@ impl<M: Mem> Table<M> {
         let reading = plan.reading(debt);
         let generation = fmt.generation(spot.head);
         let own: u64 = (RING..RING + sub.ring)
-            .map(|i| self.mem.load(sub.row(spot.slot) + i))
+            .map(|i| self.mem.load(sub.row(spot.line_index) + i))
             .filter(|&word| tagged_is_of(word, generation))
             .map(|word| u64::from(tagged_count(word)))
             .sum();
@@ -192,18 +192,18 @@ impl<M: Mem> Table<M> {
     /// Records that the row denied a request in this epoch. Costs at most one successful CAS per
     /// row and epoch, outside the row.
     #[inline(always)]
-    pub(crate) fn mark_denied(&self, sub: &Sub, slot: usize, epoch: u64) {
-        self.set_denial(sub, slot, denial_mark(epoch));
+    pub(crate) fn mark_denied(&self, sub: &Sub, line_index: usize, epoch: u64) {
+        self.set_denial(sub, line_index, denial_mark(epoch));
     }
 
     /// Forgets the row's last denial.
-    pub(crate) fn clear_denial(&self, sub: &Sub, slot: usize) {
-        self.set_denial(sub, slot, 0);
+    pub(crate) fn clear_denial(&self, sub: &Sub, line_index: usize) {
+        self.set_denial(sub, line_index, 0);
     }
 
     #[inline(always)]
-    fn set_denial(&self, sub: &Sub, slot: usize, value: u64) {
-        let (at, shift) = denial_at(sub, slot);
+    fn set_denial(&self, sub: &Sub, line_index: usize, value: u64) {
+        let (at, shift) = denial_at(sub, line_index);
         let old = self.mem.load(at);
         let change = (old >> shift ^ value) & 0xf;
         if change != 0 {
@@ -213,8 +213,8 @@ impl<M: Mem> Table<M> {
     }
 
     /// Whether the row denied a request in this epoch or the last.
-    pub(crate) fn denied_recently(&self, sub: &Sub, slot: usize, now_ns: u64) -> bool {
-        let (at, shift) = denial_at(sub, slot);
+    pub(crate) fn denied_recently(&self, sub: &Sub, line_index: usize, now_ns: u64) -> bool {
+        let (at, shift) = denial_at(sub, line_index);
         let epoch = sub.plan.epoch_of(now_ns);
         [epoch, epoch.wrapping_sub(1)]
             .map(denial_mark)
@@ -228,8 +228,11 @@ fn denial_mark(epoch: u64) -> u64 {
     8 | epoch & 7
 }
 
-/// The word and the shift of a row's denial mark. That of slot 18 is bits 8 to 11 of word 1.
+/// The word and the shift of a row's denial mark. That of line 18 is bits 8 to 11 of word 1.
 #[inline(always)]
-fn denial_at(sub: &Sub, slot: usize) -> (usize, usize) {
-    (sub.pool.refs + slot / REFS_A_WORD, slot % REFS_A_WORD * 4)
+fn denial_at(sub: &Sub, line_index: usize) -> (usize, usize) {
+    (
+        sub.pool.refs + line_index / REFS_A_WORD,
+        line_index % REFS_A_WORD * 4,
+    )
 }

@@ -218,7 +218,7 @@ fn verify(table: &Table<RawMem>, shared: &Control<'_>, round: u64, kills: u64) {
     let mut own = std::collections::HashMap::new();
     let mut rows = 0;
     let mut cursor = 0;
-    let capacity = usize::try_from(table.slots()).expect("small");
+    let capacity = usize::try_from(table.line_count()).expect("small");
     table.scrub(&mut cursor, capacity, now, &mut |row| {
         if row.rule == 0 && row.counts[0].0 == now / SECOND_NS {
             rows += 1;

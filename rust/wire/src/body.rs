@@ -14,8 +14,8 @@
 use gabion_rule::Key;
 
 use crate::error::{WireError, WriteError};
-use crate::limits::{MAX_EPOCH, MAX_PARTITIONS_LOG2, MAX_PLACE, MAX_SEQ};
-use crate::register::{EraEntry, FlagEntry};
+use crate::limits::{MAX_EPOCH, MAX_ORDINAL, MAX_PARTITIONS_LOG2, MAX_SEQ};
+use crate::register::{FlagEntry, GenerationEntry};
 use crate::varint::{Cursor, Sink};
 
 /// One run of a member, to which counts are attributed. Relaying preserves it. Its sort order does
@@ -433,11 +433,11 @@ fixed_iter!(
     }
 );
 fixed_iter!(
-    /// An iterator over reset generations (*eras*), which rise when an operator resets a limiter.
-    EraIter,
-    EraEntry,
-    EraEntry::BYTES,
-    EraEntry::read
+    /// An iterator over reset generations, which rise when an operator resets a limiter.
+    GenerationIter,
+    GenerationEntry,
+    GenerationEntry::BYTES,
+    GenerationEntry::read
 );
 fixed_iter!(
     /// An iterator over the settings of flags, by which operators switch rules on and off.
@@ -460,24 +460,24 @@ pub(crate) fn read_heard<'a>(c: &mut Cursor<'a>) -> Result<Heard<'a>, WireError>
 
 /// Reads a member's *ordinal*, the configured number that gives it a fixed share of each limit with
 /// `pace: strict`.
-pub(crate) fn read_place(c: &mut Cursor<'_>) -> Result<u32, WireError> {
+pub(crate) fn read_ordinal(c: &mut Cursor<'_>) -> Result<u32, WireError> {
     match c.varint_u32(WireError::BadSection)? {
-        place @ 0..=MAX_PLACE => Ok(place),
+        ordinal @ 0..=MAX_ORDINAL => Ok(ordinal),
         _ => Err(WireError::BadSection),
     }
 }
 
-/// Reads the whole body of a section of reset generations. `EraIter::read` checks only the length,
-/// so each entry is validated here.
-pub(crate) fn read_eras<'a>(c: &mut Cursor<'a>) -> Result<EraIter<'a>, WireError> {
-    let eras = EraIter::read(c)?;
-    let mut all = Cursor::new(eras.rest);
+/// Reads the whole body of a section of reset generations. `GenerationIter::read` checks only the
+/// length, so each entry is validated here.
+pub(crate) fn read_generations<'a>(c: &mut Cursor<'a>) -> Result<GenerationIter<'a>, WireError> {
+    let generations = GenerationIter::read(c)?;
+    let mut all = Cursor::new(generations.rest);
     while !all.is_empty() {
-        EraEntry::read(&mut all)?;
+        GenerationEntry::read(&mut all)?;
     }
-    match eras.len() {
+    match generations.len() {
         0 => Err(WireError::EmptySection),
-        _ => Ok(eras),
+        _ => Ok(generations),
     }
 }
 

@@ -41,8 +41,8 @@ mod writer;
 
 pub use auth::{Auth, KeyFileError, KeyRing, Receiver};
 pub use body::{
-    Ack, Digest, DigestRequest, EraIter, FlagIter, Heard, Hello, IdIter, LimitEntry, LimitsIter,
-    NotKept, Origin, Row, Rows, RowsIter, Scope, SumIter,
+    Ack, Digest, DigestRequest, FlagIter, GenerationIter, Heard, Hello, IdIter, LimitEntry,
+    LimitsIter, NotKept, Origin, Row, Rows, RowsIter, Scope, SumIter,
 };
 pub use decode::{Frame, decode};
 pub use denials::denials_bytes;
@@ -59,7 +59,7 @@ pub use lookups::{LookupDigest, write_lookups};
 pub use manual::{ManualBytes, ManualEntry};
 pub use names::write_names;
 pub use parcels::{Answer, Parcel, Release, write_parcels};
-pub use register::{EraEntry, FlagEntry};
+pub use register::{FlagEntry, GenerationEntry};
 pub use replay::{ReplayWindow, SeqWindow};
 pub use section::{Section, SectionKind};
 pub use spread::{Spread, SpreadCounts, SpreadKeys, SpreadRow, WholeDigest, encode_spread};

@@ -62,7 +62,7 @@ pub const MAX_FLAG_VERSION: u64 = (1 << 48) - 1;
 
 /// Largest ordinal of a member, the index that gives it a fixed share of a limit under
 /// `pace: strict`.
-pub const MAX_PLACE: u32 = 65_534;
+pub const MAX_ORDINAL: u32 = 65_534;
 
 /// Largest percentage that a flag can be set to.
 pub const MAX_FLAG_PERCENT: u8 = 100;

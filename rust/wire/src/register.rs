@@ -1,6 +1,6 @@
 //! The encoding of *registers*, the cluster-wide values that operators change and members gossip.
 //!
-//! There are two kinds. A *limiter* is a rule's set of counters, and its reset generation (*era*)
+//! There are two kinds. A *limiter* is a rule's set of counters, and its reset generation
 //! rises each time that an operator resets it. A *flag* switches rules on for a percentage of keys.
 //!
 //! An entry carries an absolute value, and `gabion-node` keeps the highest, so a frame may be lost,
@@ -16,11 +16,11 @@ const AS_DECLARED: u8 = 0xff;
 
 /// The reset generation of one limiter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EraEntry {
+pub struct GenerationEntry {
     /// A hash of the limiter's domain and name, from `gabion_rule::limiter_name`.
     pub limiter: u64,
     /// The generation, at least 1; the highest wins.
-    pub era: u32,
+    pub generation: u32,
 }
 
 /// The setting of one flag. The highest (version, node, percent) wins.
@@ -36,12 +36,12 @@ pub struct FlagEntry {
     pub percent: Option<u8>,
 }
 
-impl EraEntry {
+impl GenerationEntry {
     /// The limiter (8) and the generation (4).
     pub(crate) const BYTES: usize = 12;
 
     pub(crate) fn check(&self) -> Result<(), WriteError> {
-        match self.era {
+        match self.generation {
             0 => Err(WriteError::OutOfBounds("era")),
             _ => Ok(()),
         }
@@ -49,14 +49,17 @@ impl EraEntry {
 
     pub(crate) fn write(&self, out: &mut Sink<'_>) {
         out.u64(self.limiter);
-        out.u32(self.era);
+        out.u32(self.generation);
     }
 
-    pub(crate) fn read(c: &mut Cursor<'_>) -> Result<EraEntry, WireError> {
+    pub(crate) fn read(c: &mut Cursor<'_>) -> Result<GenerationEntry, WireError> {
         let limiter = c.u64(WireError::BadSection)?;
         match c.u32(WireError::BadSection)? {
             0 => Err(WireError::BadCount),
-            era => Ok(EraEntry { limiter, era }),
+            generation => Ok(GenerationEntry {
+                limiter,
+                generation,
+            }),
         }
     }
 }

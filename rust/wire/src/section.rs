@@ -7,8 +7,8 @@
 use gabion_rule::denied::Denials;
 
 use crate::body::{
-    Ack, Digest, DigestRequest, EraIter, FlagIter, Heard, Hello, LimitsIter, NotKept, Rows,
-    read_eras, read_flags, read_heard, read_place, read_request, read_rows,
+    Ack, Digest, DigestRequest, FlagIter, GenerationIter, Heard, Hello, LimitsIter, NotKept, Rows,
+    read_flags, read_generations, read_heard, read_ordinal, read_request, read_rows,
 };
 use crate::error::WireError;
 use crate::spread::{Spread, WholeDigest};
@@ -39,12 +39,12 @@ pub enum SectionKind {
     Limits = 8,
     /// The sender is leaving.
     Leave = 9,
-    /// [`crate::EraEntry`] list
-    Eras = 10,
+    /// [`crate::GenerationEntry`] list
+    Generations = 10,
     /// [`crate::FlagEntry`] list
     Flags = 11,
     /// The sender's ordinal for strict pacing.
-    Place = 15,
+    Ordinal = 15,
     /// [`Spread`]
     Spread = 12,
     /// [`WholeDigest`]
@@ -85,9 +85,9 @@ impl SectionKind {
             7 => SectionKind::Heard,
             8 => SectionKind::Limits,
             9 => SectionKind::Leave,
-            10 => SectionKind::Eras,
+            10 => SectionKind::Generations,
             11 => SectionKind::Flags,
-            15 => SectionKind::Place,
+            15 => SectionKind::Ordinal,
             12 => SectionKind::Spread,
             13 => SectionKind::WholeDigest,
             14 => SectionKind::WholeRequest,
@@ -135,13 +135,13 @@ pub enum Section<'a> {
     /// The sender is about to stop; its counts stay valid.
     Leave,
     /// Reset generations of limiters, which rise each time that an operator resets one.
-    Eras(EraIter<'a>),
+    Generations(GenerationIter<'a>),
     /// Settings of the flags that operators use to switch rules on and off.
     Flags(FlagIter<'a>),
     /// The sender's *ordinal*, the configured number that gives it a fixed share of each limit with
     /// `pace: strict`. Peers report two members with the same one. It is at most
-    /// [`crate::limits::MAX_PLACE`]. spec: pace-6
-    Place(u32),
+    /// [`crate::limits::MAX_ORDINAL`]. spec: pace-6
+    Ordinal(u32),
     /// Counts of many origins, to be forwarded.
     Spread(Spread<'a>),
     /// One hash over all origins of a limiter and epoch.
@@ -228,9 +228,9 @@ fn read_body(known: SectionKind, body: &[u8]) -> Result<Section<'_>, WireError> 
             Section::Limits(limits)
         }
         SectionKind::Leave => Section::Leave,
-        SectionKind::Eras => Section::Eras(read_eras(&mut c)?),
+        SectionKind::Generations => Section::Generations(read_generations(&mut c)?),
         SectionKind::Flags => Section::Flags(read_flags(&mut c)?),
-        SectionKind::Place => Section::Place(read_place(&mut c)?),
+        SectionKind::Ordinal => Section::Ordinal(read_ordinal(&mut c)?),
         SectionKind::Spread => Section::Spread(Spread::read(&mut c)?),
         SectionKind::WholeDigest => Section::WholeDigest(WholeDigest::read(&mut c)?),
         SectionKind::WholeRequest => {

@@ -177,10 +177,10 @@ impl<'b> Sink<'b> {
         let mut out = [0u8; MAX_VARINT_BYTES];
         let n = varint_len(v);
         let mut left = v;
-        for (i, slot) in out.iter_mut().take(n).enumerate() {
+        for (i, entry) in out.iter_mut().take(n).enumerate() {
             let low = (left & 0x7f) as u8;
             left >>= 7;
-            *slot = if i + 1 == n { low } else { low | 0x80 };
+            *entry = if i + 1 == n { low } else { low | 0x80 };
         }
         self.bytes(&out[..n]);
     }

@@ -21,8 +21,8 @@ use crate::auth::Auth;
 use crate::body::{Ack, Digest, Heard, Hello, LimitEntry, NotKept, Origin, Scope, parts_fit};
 use crate::error::WriteError;
 use crate::header::{FLAG_INTRODUCTION, FLAG_SIGNED, FLAGS_OF_CALLER, Header};
-use crate::limits::{MAX_FRAME_BYTES, MAX_PLACE, MAX_SECTIONS_PER_FRAME, TRAILER_BYTES};
-use crate::register::{EraEntry, FlagEntry};
+use crate::limits::{MAX_FRAME_BYTES, MAX_ORDINAL, MAX_SECTIONS_PER_FRAME, TRAILER_BYTES};
+use crate::register::{FlagEntry, GenerationEntry};
 use crate::section::{Section, SectionKind};
 use crate::spread::SpreadRow;
 use crate::varint::{Sink, varint_len};
@@ -207,14 +207,14 @@ impl<'b> FrameWriter<'b> {
     /// Writes reset generations, which rise each time that an operator resets a rule. See
     /// [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
-    pub fn eras(&mut self, eras: &[EraEntry]) -> Result<(), WriteError> {
-        if eras.is_empty() {
+    pub fn generations(&mut self, generations: &[GenerationEntry]) -> Result<(), WriteError> {
+        if generations.is_empty() {
             return Err(WriteError::Empty);
         }
-        eras.iter().try_for_each(EraEntry::check)?;
-        self.section(SectionKind::Eras as u8, |out| {
-            for era in eras {
-                era.write(out);
+        generations.iter().try_for_each(GenerationEntry::check)?;
+        self.section(SectionKind::Generations as u8, |out| {
+            for generation in generations {
+                generation.write(out);
             }
             Ok(())
         })
@@ -239,12 +239,12 @@ impl<'b> FrameWriter<'b> {
     /// Writes the sender's *ordinal*, the configured number that gives it a fixed share of each
     /// limit with `pace: strict`. See [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
-    pub fn place(&mut self, place: u32) -> Result<(), WriteError> {
-        if place > MAX_PLACE {
+    pub fn ordinal(&mut self, ordinal: u32) -> Result<(), WriteError> {
+        if ordinal > MAX_ORDINAL {
             return Err(WriteError::OutOfBounds("place"));
         }
-        self.section(SectionKind::Place as u8, |out| {
-            out.varint(u64::from(place));
+        self.section(SectionKind::Ordinal as u8, |out| {
+            out.varint(u64::from(ordinal));
             Ok(())
         })
     }
@@ -319,12 +319,15 @@ impl<'b> FrameWriter<'b> {
                 self.limits(&out[..n])
             }
             Section::Leave => self.leave(),
-            Section::Place(s) => self.place(*s),
-            Section::Eras(s) => {
-                let none = EraEntry { limiter: 0, era: 1 };
-                let mut out = [none; MAX_FRAME_BYTES / EraEntry::BYTES];
+            Section::Ordinal(s) => self.ordinal(*s),
+            Section::Generations(s) => {
+                let none = GenerationEntry {
+                    limiter: 0,
+                    generation: 1,
+                };
+                let mut out = [none; MAX_FRAME_BYTES / GenerationEntry::BYTES];
                 let n = fill(&mut out, *s);
-                self.eras(&out[..n])
+                self.generations(&out[..n])
             }
             Section::Flags(s) => {
                 let none = FlagEntry {
@@ -428,8 +431,8 @@ impl<'b> FrameWriter<'b> {
 /// Copies `items` to the start of `out`, and returns how many.
 fn fill<T>(out: &mut [T], items: impl Iterator<Item = T>) -> usize {
     let mut n = 0;
-    for (slot, item) in out.iter_mut().zip(items) {
-        *slot = item;
+    for (entry, item) in out.iter_mut().zip(items) {
+        *entry = item;
         n += 1;
     }
     n

@@ -9,7 +9,7 @@
 //! that runs gossip and saves the state file, the command goes through it so as to be replicated
 //! and saved. Otherwise the command is written straight to the `Store` that decisions read.
 
-use gabion_driver::{DriverHandle, OrderError};
+use gabion_driver::{ControlError, DriverHandle};
 use gabion_node::Reach;
 use gabion_observe::events::{self, Event, Events, Kind};
 use gabion_observe::masking::masked_limiter;
@@ -45,7 +45,7 @@ pub enum CommandError {
     },
     /// The gossip driver rejected the command or is not running.
     #[error("{0}")]
-    Gossip(#[from] OrderError),
+    Gossip(#[from] ControlError),
 }
 
 /// What a reset did in one domain.
@@ -159,7 +159,7 @@ impl<'a> Controller<'a> {
         for domain in domains {
             let name = limiter_name(domain, whole);
             let era = match self.driver {
-                Some(driver) => driver.raise_era(name).await?,
+                Some(driver) => driver.raise_generation(name).await?,
                 None => {
                     let era = self.store.generation(name).saturating_add(1);
                     self.store.apply(Order::Era { limiter: name, era });

@@ -167,7 +167,7 @@ impl Jobs {
     fn moment(&self, node: &Node, now: Now, pump: PumpState) -> Moment {
         Moment {
             now,
-            revision: [self.changes, node.orders_head(), node.stats().cells],
+            revision: [self.changes, node.control_head(), node.stats().cells],
             pump,
             wall_ns: wall_clock_ns(),
         }

@@ -5,7 +5,7 @@
 //!
 //! 1. A `Header`.
 //! 2. Records that each start with a tag byte: counts, tombstones (records of what was deleted,
-//!    such as a key's reset), reset generations of whole rules (*eras*), and flags (named
+//!    such as a key's reset), reset generations of whole rules, and flags (named
 //!    percentages that rules can depend on). They are read and written in batches, so that a large
 //!    file is never in memory as a whole.
 //! 3. An end tag, at which release 0.2 stops reading.
@@ -19,12 +19,14 @@ use std::io::{self, BufRead, Read, Seek, SeekFrom, Write};
 use gabion_node::Count;
 use gabion_rule::{CounterIdentity, Key};
 use gabion_wire::limits::MAX_FLAG_VERSION;
-use gabion_wire::{EraEntry, FlagEntry, FormerKey, ManualBytes, ManualEntry, Origin, Tombstone};
+use gabion_wire::{
+    FlagEntry, FormerKey, GenerationEntry, ManualBytes, ManualEntry, Origin, Tombstone,
+};
 use siphasher::sip::SipHasher13;
 use thiserror::Error;
 
 use super::KeySecret;
-use crate::orders::Registers;
+use crate::commands::Registers;
 
 const MAGIC: [u8; 8] = *b"gabionst";
 const VERSION: u32 = 1;
@@ -198,7 +200,7 @@ pub(super) fn read_expiry(input: &mut (impl Read + Seek)) -> Option<u64> {
 pub(super) struct Batch {
     pub(super) counts: Vec<Count>,
     /// The reset generations of whole rules.
-    pub(super) resets: Vec<EraEntry>,
+    pub(super) resets: Vec<GenerationEntry>,
     pub(super) flags: Vec<FlagEntry>,
     /// Tombstones end a batch. They apply after its counts, and before the counts of the next
     /// batch.
@@ -218,9 +220,9 @@ impl Batch {
             match array(input)? {
                 [END] => batch.is_last = true,
                 [COUNTS] => batch.read_counts(input)?,
-                [RESET] => batch.resets.push(EraEntry {
+                [RESET] => batch.resets.push(GenerationEntry {
                     limiter: read_u64(input)?,
-                    era: read_u32(input)?,
+                    generation: read_u32(input)?,
                 }),
                 [TOMBSTONES] => {
                     let length = read_u64(input)?;
@@ -420,8 +422,8 @@ impl<W: Write> Encoder<W> {
 
     /// Writes the reset generations and flags, the end tag, the trailer and the checksum.
     pub(super) fn finish(mut self, registers: &Registers) -> io::Result<()> {
-        for reset in registers.eras() {
-            self.record(RESET, &[reset.limiter], &reset.era.to_le_bytes());
+        for reset in registers.generations() {
+            self.record(RESET, &[reset.limiter], &reset.generation.to_le_bytes());
         }
         for flag in registers.flags() {
             let share = flag.percent.unwrap_or(DEFAULT_SHARE);

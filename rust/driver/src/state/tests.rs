@@ -4,11 +4,11 @@ use std::io::{self, Cursor, Write as _};
 
 use gabion_node::Count;
 use gabion_rule::{Key, KeyHasher};
-use gabion_wire::{EraEntry, FlagEntry, Origin};
+use gabion_wire::{FlagEntry, GenerationEntry, Origin};
 
 use super::format::{Batch, Encoder, Header, Rejection, verify};
 use super::{KeySecret, store};
-use crate::orders::Registers;
+use crate::commands::Registers;
 
 const GOLDEN: &[u8] = include_bytes!("v1.golden");
 const SECRET: [u8; 16] = *b"0123456789abcdef";
@@ -38,7 +38,10 @@ fn golden() -> (Header, Batch) {
     let batch = Batch {
         tombstones: Vec::new(),
         counts: vec![count(1, 10, 3), count(1, 20, u32::MAX), count(2, 10, 1)],
-        resets: vec![EraEntry { limiter: 4, era: 5 }],
+        resets: vec![GenerationEntry {
+            limiter: 4,
+            generation: 5,
+        }],
         flags: vec![flag(1, Some(25)), flag(2, None)],
         is_last: true,
     };

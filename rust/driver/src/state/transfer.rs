@@ -16,7 +16,7 @@ use gabion_wire::Tombstone;
 
 use super::access::Access;
 use super::format::{Batch, Encoder, Header, Rejection, Trailer, verify};
-use crate::orders::Registers;
+use crate::commands::Registers;
 
 /// Counts per job, which bounds how long the driver's loop is occupied.
 pub(super) const BATCH: usize = 2_048;
@@ -105,7 +105,7 @@ pub(super) fn last_tombstones(input: &mut BufReader<&File>) -> Result<Vec<Tombst
 /// Writes the node's state in batches. The loop runs between them, so each batch is preceded by the
 /// tombstones that have appeared since the last.
 ///
-/// `orders_head` is the position of the latest entry in the node's log, which has the tombstones.
+/// `control_head` is the position of the latest entry in the node's log, which has the tombstones.
 /// `export` returns a batch of counts, and the cursor of the next unless it was the last. The
 /// file does not expire before `least_until_s`.
 pub(super) fn write(
@@ -122,7 +122,7 @@ pub(super) fn write(
         let (tombstones, head, (mut counts, next)) = node.call(move |node, _| {
             (
                 node.tombstones_since(saved),
-                node.orders_head(),
+                node.control_head(),
                 node.export(from, BATCH),
             )
         })?;
@@ -143,5 +143,5 @@ pub(super) fn write(
         .extend(source.map(|source| source.for_state_file()));
     let needed_until_s = node.call(|node, _| node.needed_until_s())?;
     encoder.needed_until_s = Some(needed_until_s.max(least_until_s));
-    encoder.finish(&node.call(|node, _| Registers::new(node.eras(), node.flags()))?)
+    encoder.finish(&node.call(|node, _| Registers::new(node.generations(), node.flags()))?)
 }

@@ -18,11 +18,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use gabion_driver::{Registers, StandingOrders};
+use gabion_driver::{ControlConfig, Registers};
 use gabion_rule::{Order, Orders, Rule, Share, Switch, applied, concerns, flag_name};
 use gabion_table::Mem;
 use gabion_table::denied::DeniedKeys;
-use gabion_wire::EraEntry;
+use gabion_wire::GenerationEntry;
 
 use crate::memory::zone::{FLAGS_OF_RULE, Zone};
 
@@ -70,11 +70,11 @@ pub(crate) type NamedZone<M> = (Arc<Zone<M>>, Vec<Names>);
 /// A new driver's initial reset generations, and a callback that applies later control commands to
 /// every zone.
 // spec: ord-3, ord-4
-pub(crate) fn standing<M: Mem + Send + Sync + 'static>(zones: Vec<NamedZone<M>>) -> StandingOrders {
+pub(crate) fn standing<M: Mem + Send + Sync + 'static>(zones: Vec<NamedZone<M>>) -> ControlConfig {
     let mut eras = Vec::new();
     for (zone, rules) in &zones {
         for (rule, names) in rules.iter().enumerate() {
-            eras.push(EraEntry {
+            eras.push(GenerationEntry {
                 limiter: names.limiter,
                 era: zone.era(rule),
             });
@@ -83,9 +83,9 @@ pub(crate) fn standing<M: Mem + Send + Sync + 'static>(zones: Vec<NamedZone<M>>)
     // Zones do not store the versions of flags, so the driver starts without any. The zones keep
     // their last settings until a peer sends the current ones.
     let kept = Registers::new(eras, []);
-    StandingOrders {
+    ControlConfig {
         kept,
-        on_order: Some(Box::new(move |order| {
+        on_command: Some(Box::new(move |order| {
             for zone in &zones {
                 apply(zone, order);
             }
@@ -247,16 +247,16 @@ mod tests {
             (Arc::new(small(2)), vec![A, B]),
             (Arc::new(small(1)), vec![C]),
         ];
-        let on_order = standing(zones.to_vec()).on_order.unwrap();
-        on_order(Order::Era {
+        let on_command = standing(zones.to_vec()).on_command.unwrap();
+        on_command(Order::Era {
             limiter: 10,
             era: 7,
         });
-        on_order(Order::Era {
+        on_command(Order::Era {
             limiter: 10,
             era: 5,
         });
-        on_order(off(2));
+        on_command(off(2));
         let seen = |at: usize, rule: usize, slot, flag| {
             let zone = &zones[at].0;
             (zone.era(rule), zone.orders(rule, slot, flag).share())

@@ -49,7 +49,7 @@ impl Forwarding {
         };
         let mut counts = Vec::new();
         let mut done = 0;
-        for run in rows.chunk_by(|a, b| a.shelf == b.shelf && a.cell == b.cell) {
+        for run in rows.chunk_by(|a, b| a.group == b.group && a.cell == b.cell) {
             if builder.packets.len() >= most {
                 break;
             }
@@ -72,17 +72,17 @@ impl Forwarding {
         cx: &Context,
     ) {
         let Update {
-            shelf, cell: id, ..
+            group, cell: id, ..
         } = run[0];
-        // A *shelf* holds the cells of one limiter and epoch. The cell's id may have been reused on
-        // another shelf since the update was queued.
-        if cx.cells.shelf_of(id) != Some(shelf) {
+        // An *epoch group* holds the cells of one limiter and epoch. The cell's id may have been
+        // reused in another epoch group since the update was queued.
+        if cx.cells.group_of(id) != Some(group) {
             return;
         }
-        let Some(shelf) = cx.cells.shelf(shelf) else {
+        let Some(group) = cx.cells.group(group) else {
             return;
         };
-        let Some(limiter) = cx.limiters.wire_name(shelf.limiter, shelf.epoch) else {
+        let Some(limiter) = cx.limiters.wire_name(group.limiter, group.epoch) else {
             return;
         };
         let cell = cx.cells.cell(id);
@@ -106,7 +106,7 @@ impl Forwarding {
                 (Some(name), count)
             };
             if count > 0 {
-                builder.push((limiter, shelf.epoch), cell.key(), name, count);
+                builder.push((limiter, group.epoch), cell.key(), name, count);
             }
         }
     }

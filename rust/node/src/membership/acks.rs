@@ -156,7 +156,7 @@ impl Tx {
     pub(crate) fn sent(&mut self, now_ns: u64, wants_ack: bool, carried: Carried) {
         let seq = self.next_seq;
         self.next_seq += 1;
-        self.ring[ring_slot(seq)] = (seq, now_ns);
+        self.ring[ring_offset(seq)] = (seq, now_ns);
         if wants_ack {
             self.in_flight.push_back(Sent {
                 seq,
@@ -200,7 +200,7 @@ impl Tx {
 
     /// When a frame was sent, if that is still known.
     fn sent_at(&self, seq: u64) -> Option<u64> {
-        let (latest, sent_ns) = self.ring[ring_slot(seq)];
+        let (latest, sent_ns) = self.ring[ring_offset(seq)];
         if latest == seq {
             return Some(sent_ns);
         }
@@ -269,7 +269,7 @@ impl Tx {
     }
 }
 
-fn ring_slot(seq: u64) -> usize {
+fn ring_offset(seq: u64) -> usize {
     usize::try_from(seq % RING as u64).unwrap_or(0)
 }
 

@@ -20,7 +20,7 @@ use crate::membership::link::{Link, Peer};
 #[derive(Debug, Default)]
 pub(crate) struct Links {
     /// Indexed by link id. The ids of removed links are reused.
-    slots: Vec<Option<Link>>,
+    entries: Vec<Option<Link>>,
     by_address: BTreeMap<SocketAddr, usize>,
     /// The link of each verified session. An origin is one run of a member, and the number counts
     /// the starts of gossip within that run.
@@ -41,15 +41,15 @@ impl Links {
 
     /// Every link's index is below this.
     pub(crate) fn len(&self) -> usize {
-        self.slots.len()
+        self.entries.len()
     }
 
     pub(crate) fn get(&self, link_id: usize) -> Option<&Link> {
-        self.slots.get(link_id)?.as_ref()
+        self.entries.get(link_id)?.as_ref()
     }
 
     pub(crate) fn get_mut(&mut self, link_id: usize) -> Option<&mut Link> {
-        self.slots.get_mut(link_id)?.as_mut()
+        self.entries.get_mut(link_id)?.as_mut()
     }
 
     /// A link that may send frames, because it is no alias and has not sent its leave message.
@@ -59,7 +59,7 @@ impl Links {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Link> {
-        self.slots.iter().filter_map(Option::as_ref)
+        self.entries.iter().filter_map(Option::as_ref)
     }
 
     /// One link per member: all but the unused second addresses (aliases).
@@ -79,7 +79,7 @@ impl Links {
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Link> {
-        self.slots.iter_mut().filter_map(Option::as_mut)
+        self.entries.iter_mut().filter_map(Option::as_mut)
     }
 
     /// The link for an address. An IPv4-mapped IPv6 address is looked up as plain IPv4.
@@ -106,29 +106,29 @@ impl Links {
 
     /// Adds a link under the lowest free id, and returns that id.
     pub(super) fn insert(&mut self, mut link: Link) -> usize {
-        let link_id = match self.slots.iter().position(Option::is_none) {
+        let link_id = match self.entries.iter().position(Option::is_none) {
             Some(free) => free,
             None => {
-                self.slots.push(None);
-                self.slots.len() - 1
+                self.entries.push(None);
+                self.entries.len() - 1
             }
         };
         self.by_address.insert(link.addr, link_id);
         link.id = link_id;
-        self.slots[link_id] = Some(link);
+        self.entries[link_id] = Some(link);
         link_id
     }
 
     pub(super) fn remove(&mut self, link_id: usize) {
         self.set_peer(link_id, None);
-        if let Some(link) = self.slots[link_id].take() {
+        if let Some(link) = self.entries[link_id].take() {
             self.by_address.remove(&link.addr);
         }
     }
 
     /// Replaces the verified session of a link.
     pub(super) fn set_peer(&mut self, link_id: usize, peer: Option<Peer>) {
-        let Some(link) = &mut self.slots[link_id] else {
+        let Some(link) = &mut self.entries[link_id] else {
             return;
         };
         if let Some(old) = std::mem::replace(&mut link.peer, peer) {
@@ -159,7 +159,7 @@ impl Links {
     pub(super) fn pass_turn(&mut self, link_id: usize, goes_on: bool) {
         self.reserve_seq(self.get(link_id).map_or(0, |link| link.tx.next_seq - 1));
         let next = if goes_on { link_id } else { link_id + 1 };
-        self.turn = next % self.slots.len();
+        self.turn = next % self.entries.len();
     }
 }
 

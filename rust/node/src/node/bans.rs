@@ -19,7 +19,7 @@
 //!
 //! A *lifting* ends a ban early, and is written as a ban of length 0. A `Dated` is the packed word
 //! of start time and length, and a `Scope` names a rule's counters. Registers are logged in order
-//! of change, and `Node::orders_head` is the position of the latest entry in that log.
+//! of change, and `Node::control_head` is the position of the latest entry in that log.
 
 use gabion_rule::Key;
 use gabion_rule::denied::{Dated, Denials, RECENT_MS, Scope};
@@ -48,9 +48,9 @@ impl Node {
         }
     }
 
-    /// The bans and liftings that arrived after a value of [`Node::orders_head`].
-    pub fn bans_since(&self, place: u64) -> impl Iterator<Item = ((Scope, Key), Dated)> + '_ {
-        let tombstones = self.registers.tombstones_after(place);
+    /// The bans and liftings that arrived after a value of [`Node::control_head`].
+    pub fn bans_since(&self, position: u64) -> impl Iterator<Item = ((Scope, Key), Dated)> + '_ {
+        let tombstones = self.registers.tombstones_after(position);
         tombstones.filter_map(|tombstone| ban_of(&tombstone))
     }
 
@@ -105,7 +105,7 @@ impl Node {
         }
     }
 
-    /// The manual bans and exemptions that arrived after a value of [`Node::orders_head`].
+    /// The manual bans and exemptions that arrived after a value of [`Node::control_head`].
     pub fn manual_since(&self, position: u64) -> impl Iterator<Item = &ManualEntry> {
         self.registers.manual_after(position)
     }

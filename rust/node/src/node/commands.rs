@@ -4,7 +4,7 @@
 //! Counts only grow, so no command changes one. Each is merged into the *registers*, the replicated
 //! settings, from where it reaches every member:
 //!
-//! - A limiter reset raises the limiter's reset generation (*era*), under which it counts afresh.
+//! - A limiter reset raises the limiter's reset generation, under which it counts afresh.
 //! - A flag change carries a version, and the higher version wins.
 //! - A key reset is a *tombstone* that says how much of the key's count is forgiven.
 //!
@@ -13,18 +13,18 @@
 //! removed rule whose counts are kept. Released names call a command an *order*.
 //!
 //! Registers are logged in the order of their changes, so callers poll for news by *log position*
-//! (`place`). A *limiter* is a rule's set of counters, and an *epoch* is one of its time buckets.
-//! The *pump* is the node's caller, which copies counts to and from the *counter table*, where a
-//! key's *row* decides its requests.
+//! (`position`). A *limiter* is a rule's set of counters, and an *epoch* is one of its time
+//! buckets. The *pump* is the node's caller, which copies counts to and from the *counter table*,
+//! where a key's *row* decides its requests.
 
 use std::collections::BTreeSet;
 
 use gabion_rule::{Key, Order, RuleIdx, Share};
-use gabion_wire::{EraEntry, EraIter, FlagEntry, FlagIter, KeyReset, Tombstone};
+use gabion_wire::{FlagEntry, FlagIter, GenerationEntry, GenerationIter, KeyReset, Tombstone};
 
 use crate::api::{Note, Now};
 use crate::node::Node;
-use crate::registers::{Merged, OrderError};
+use crate::registers::{ControlError, Merged};
 use crate::resets::Counter;
 use crate::retirement::Subject;
 
@@ -33,17 +33,20 @@ impl Node {
     /// restart here immediately, and on each member that learns of it. Returns the new generation.
     ///
     /// # Errors
-    /// [`OrderError`]; nothing changed.
+    /// [`ControlError`]; nothing changed.
     // spec: ord-3
-    pub fn raise_era(&mut self, limiter: u64, now: Now) -> Result<u32, OrderError> {
+    pub fn raise_generation(&mut self, limiter: u64, now: Now) -> Result<u32, ControlError> {
         self.advance_to(now);
         let seconds = u32::try_from(now.cluster_ns / 1_000_000_000).unwrap_or(u32::MAX);
-        let era = self.registers.next_era(limiter, seconds)?;
-        let merged = self.registers.merge_era(EraEntry { limiter, era });
+        let generation = self.registers.next_generation(limiter, seconds)?;
+        let merged = self.registers.merge_generation(GenerationEntry {
+            limiter,
+            generation,
+        });
         self.merged(merged);
         match merged {
-            Merged::Refused => Err(OrderError::Full),
-            _ => Ok(era),
+            Merged::Refused => Err(ControlError::Full),
+            _ => Ok(generation),
         }
     }
 
@@ -51,13 +54,13 @@ impl Node {
     /// its declared default.
     ///
     /// # Errors
-    /// [`OrderError`]; nothing changed.
+    /// [`ControlError`]; nothing changed.
     pub fn set_flag(
         &mut self,
         flag: u64,
         share: Option<Share>,
         now: Now,
-    ) -> Result<(), OrderError> {
+    ) -> Result<(), ControlError> {
         self.advance_to(now);
         let version = self
             .registers
@@ -70,15 +73,15 @@ impl Node {
         });
         self.merged(merged);
         match merged {
-            Merged::Refused => Err(OrderError::Full),
+            Merged::Refused => Err(ControlError::Full),
             _ => Ok(()),
         }
     }
 
     /// Merges generations and flags from before this node was created, and replicates them.
-    pub fn remember(&mut self, eras: &[EraEntry], flags: &[FlagEntry]) {
-        for entry in eras {
-            let merged = self.registers.merge_era(*entry);
+    pub fn remember(&mut self, generations: &[GenerationEntry], flags: &[FlagEntry]) {
+        for entry in generations {
+            let merged = self.registers.merge_generation(*entry);
             self.merged(merged);
         }
         for entry in flags {
@@ -88,8 +91,8 @@ impl Node {
     }
 
     /// Every known reset generation.
-    pub fn eras(&self) -> impl Iterator<Item = EraEntry> + '_ {
-        self.registers.eras()
+    pub fn generations(&self) -> impl Iterator<Item = GenerationEntry> + '_ {
+        self.registers.generations()
     }
 
     /// Every flag that was set.
@@ -98,20 +101,20 @@ impl Node {
     }
 
     /// The register log position of the latest change; 0 before the first.
-    pub fn orders_head(&self) -> u64 {
+    pub fn control_head(&self) -> u64 {
         self.registers.head()
     }
 
     /// The register log position of the latest reset, flag change, ban or exemption. Unlike
-    /// [`Node::orders_head`], it ignores bookkeeping such as customers' names and retirements.
+    /// [`Node::control_head`], it ignores bookkeeping such as customers' names and retirements.
     pub fn commands_head(&self) -> u64 {
         self.registers.head_of_commands()
     }
 
-    /// The current values of the generations and flags that changed after log position `place`; all
-    /// of them after 0.
-    pub fn orders_since(&self, place: u64) -> impl Iterator<Item = Order> + '_ {
-        self.registers.commands_after(place)
+    /// The current values of the generations and flags that changed after log position `position`;
+    /// all of them after 0.
+    pub fn control_since(&self, position: u64) -> impl Iterator<Item = Order> + '_ {
+        self.registers.commands_after(position)
     }
 
     /// Runs `merge` for registers that have arrived on a link. If the link had nothing else to
@@ -125,10 +128,10 @@ impl Node {
             .skip_received_registers(link_id, up_to_date, &self.registers);
     }
 
-    pub(super) fn on_eras(&mut self, link_id: usize, eras: EraIter<'_>) {
+    pub(super) fn on_generations(&mut self, link_id: usize, generations: GenerationIter<'_>) {
         self.merge_without_echo(link_id, |node| {
-            for entry in eras {
-                let merged = node.registers.merge_era(entry);
+            for entry in generations {
+                let merged = node.registers.merge_generation(entry);
                 node.merged_from_peer(merged);
             }
         });
@@ -176,8 +179,8 @@ impl Node {
     /// Forgives all known hits of these keys, on every member. spec: ord-12
     ///
     /// # Errors
-    /// [`OrderError::TooManyResets`]; nothing changed.
-    pub fn reset_keys(&mut self, keys: &[(RuleIdx, Key)], now: Now) -> Result<(), OrderError> {
+    /// [`ControlError::TooManyResets`]; nothing changed.
+    pub fn reset_keys(&mut self, keys: &[(RuleIdx, Key)], now: Now) -> Result<(), ControlError> {
         self.advance_to(now);
         // A key's refunds are counted under a second key. That key is reset too, because refunds
         // that stayed would cancel later hits. spec: bud-5
@@ -190,7 +193,7 @@ impl Node {
             .flat_map(|(limiter, key)| self.counter(limiter, key).reset_all());
         let resets: Vec<_> = resets.map(Tombstone::Reset).collect();
         if resets.len() > self.registers.tombstones().resets_left() {
-            return Err(OrderError::TooManyResets);
+            return Err(ControlError::TooManyResets);
         }
         // The resets forgive this member's unpublished hits too, so peers must get those hits.
         self.replication
@@ -221,8 +224,8 @@ impl Node {
 
     /// The cluster time of a key's latest reset, in milliseconds.
     pub fn last_reset_ms(&self, limiter: RuleIdx, key: Key) -> Option<u64> {
-        // A token bucket's resets are stored under the wire name of its time slots. `series` is a
-        // sample slot, whose epoch selects that name. For a window, any epoch gives its name.
+        // A token bucket's resets are stored under the wire name of its intervals. `series` is a
+        // sample interval, whose epoch selects that name. For a window, any epoch gives its name.
         let series = self.cx.limiters.series(limiter);
         let epoch = series.map_or(0, |series| series.epoch());
         let name = self.cx.limiters.wire_name(limiter, epoch)?;
@@ -231,7 +234,7 @@ impl Node {
     }
 
     /// The cluster time in milliseconds of a key's latest reset under any limiter, among those that
-    /// had arrived at a value of [`Node::orders_head`]. The pump uses it to lift a ban that began
+    /// had arrived at a value of [`Node::control_head`]. The pump uses it to lift a ban that began
     /// after a reset of which this member had yet to learn. spec: ban-10
     pub fn reset_ms_at(&self, key: Key, position: u64) -> Option<u64> {
         let resets = self.registers.tombstones().resets_of(key);
@@ -239,10 +242,10 @@ impl Node {
         arrived.map(|(reset, _)| reset.at_ms).max()
     }
 
-    /// The tombstones that arrived after a value of [`Node::orders_head`]; all of them after 0.
+    /// The tombstones that arrived after a value of [`Node::control_head`]; all of them after 0.
     /// A saved copy needs them ahead of the counts that are exported afterwards.
-    pub fn tombstones_since(&self, place: u64) -> Vec<Tombstone> {
-        self.registers.tombstones_after(place).collect()
+    pub fn tombstones_since(&self, position: u64) -> Vec<Tombstone> {
+        self.registers.tombstones_after(position).collect()
     }
 
     /// Merges tombstones as if a peer had sent them.
@@ -341,13 +344,13 @@ impl Node {
     }
 
     /// Publishes an own count that a peer or a file has raised. If the key was reset, its row must
-    /// be rebuilt as well. `id` is the count's record in the store, and `shelf` groups the records
+    /// be rebuilt as well. `id` is the count's record in the store, and `group` groups the records
     /// of one limiter and epoch.
-    pub(super) fn own_count_returned(&mut self, shelf: u32, id: u32) {
+    pub(super) fn own_count_returned(&mut self, group: u32, id: u32) {
         self.replication
-            .queue(shelf, id, &mut self.forwarding, &mut self.cx);
+            .queue(group, id, &mut self.forwarding, &mut self.cx);
         let key = self.cx.cells.cell(id).key();
-        let Some((limiter, epoch)) = self.cx.cells.shelf(shelf).map(|s| (s.limiter, s.epoch))
+        let Some((limiter, epoch)) = self.cx.cells.group(group).map(|s| (s.limiter, s.epoch))
         else {
             return;
         };

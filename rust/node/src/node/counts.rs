@@ -8,10 +8,10 @@
 //!
 //! Remote counts arrive in two forms. A *rows* section has the counts of one origin, and a *spread*
 //! section has forwarded counts of many. Each section covers one limiter and epoch, whose cells
-//! make up a *shelf* of the store. A cell, named by its `id`, holds every origin's count of one
-//! key.
+//! make up an *epoch group* of the store. A cell, named by its `id`, holds every origin's count of
+//! one key.
 //!
-//! For a token bucket, the epoch is a time slot and the count is an encoded [`Record`]. A *limiter*
+//! For a token bucket, the epoch is an interval and the count is an encoded [`Record`]. A *limiter*
 //! is a rule's set of counters, an *epoch* is a time bucket, and this *incarnation* is this run of
 //! this member.
 //!
@@ -29,15 +29,15 @@ use gabion_rule::{Key, RuleIdx};
 use gabion_wire::{Origin, Row, Rows, Scope, Spread};
 
 use crate::api::{Input, Now};
+use crate::interval::{Interval, Record, hits_between};
 use crate::membership::link::Link;
 use crate::node::Node;
-use crate::slot::{Record, Slot, hits_between};
 use crate::store::Refused;
 use crate::store::origins::{NO_ORIGIN, OriginIdx};
 
-/// How many earlier slots of a token bucket can have unpublished hits. Hits wait at most a
-/// heartbeat (500 ms), which is two of the shortest slots.
-const WAITING_SLOTS: u64 = 2;
+/// How many earlier intervals of a token bucket can have unpublished hits. Hits wait at most a
+/// heartbeat (500 ms), which is two of the shortest intervals.
+const WAITING_INTERVALS: u64 = 2;
 
 /// The rows of a received section, decoded once. The buffers are reused between sections.
 #[derive(Default)]
@@ -64,11 +64,11 @@ impl Node {
         if count == 0 {
             return;
         }
-        let shelf = match self.cx.cells.shelf_or_new(limiter, epoch) {
-            Ok(shelf) => shelf,
+        let group = match self.cx.cells.group_or_new(limiter, epoch) {
+            Ok(group) => group,
             Err(why) => return self.cx.refused(why, None),
         };
-        let id = match self.cx.cells.find_or_insert(shelf, key, None, count) {
+        let id = match self.cx.cells.find_or_insert(group, key, None, count) {
             Ok(id) => id,
             Err(why) => return self.cx.refused(why, None),
         };
@@ -77,14 +77,14 @@ impl Node {
             let hits = u64::from(hits_between(epoch, cell.own, count));
             // Peers see the increase since the last published count as one jump, except that hits
             // which gathered in a deferred row say nothing about the key's rate.
-            let has_gathered = self.replication.deferred.has_gathered(shelf, id, &self.cx);
+            let has_gathered = self.replication.deferred.has_gathered(group, id, &self.cx);
             let before = if has_gathered { cell.own } else { cell.emitted };
             let jump = hits_between(epoch, before, count);
             // `NO_ORIGIN` stands for this member.
             self.note_flow(limiter, NO_ORIGIN, hits, jump);
             self.replication.deferred.note_hit(&self.cx);
             self.replication
-                .queue(shelf, id, &mut self.forwarding, &mut self.cx);
+                .queue(group, id, &mut self.forwarding, &mut self.cx);
         }
     }
 
@@ -143,20 +143,20 @@ impl Node {
         scope: &Scope,
         batch: &Batch,
     ) {
-        let shelf = match self.cx.cells.shelf_or_new(limiter, scope.epoch) {
-            Ok(shelf) => shelf,
+        let group = match self.cx.cells.group_or_new(limiter, scope.epoch) {
+            Ok(group) => group,
             Err(why) => return self.cx.refused(why, Some(origin)),
         };
-        self.cx.cells.prefetch(shelf, &batch.keys);
+        self.cx.cells.prefetch(group, &batch.keys);
         if origin == self.cx.me {
-            self.on_own_echo(shelf, batch);
+            self.on_own_echo(group, batch);
             return;
         }
         // An archive (summed counts) of another set of retired origins could count hits twice.
-        if !self.cx.cells.accepts(shelf, origin) {
+        if !self.cx.cells.accepts(group, origin) {
             return;
         }
-        let Some(idx) = self.cx.cells.intern_on(shelf, origin) else {
+        let Some(idx) = self.cx.cells.intern_on(group, origin) else {
             return self.cx.refused(Refused::Origins, Some(origin));
         };
         let link = self.membership.links().get(link_id);
@@ -169,8 +169,8 @@ impl Node {
             let raised = self
                 .cx
                 .cells
-                .find_or_insert(shelf, row.key, Some(idx), row.count)
-                .and_then(|id| Ok((id, self.cx.cells.raise_remote(shelf, id, idx, row.count)?)));
+                .find_or_insert(group, row.key, Some(idx), row.count)
+                .and_then(|id| Ok((id, self.cx.cells.raise_remote(group, id, idx, row.count)?)));
             match raised {
                 Ok((_, 0)) => {}
                 Ok((id, rise)) => {
@@ -180,7 +180,7 @@ impl Node {
                     self.cx.stats.rows_raised += 1;
                     self.cx.queue_total(id);
                     self.replication
-                        .requeue(shelf, id, &mut self.forwarding, &mut self.cx);
+                        .requeue(group, id, &mut self.forwarding, &mut self.cx);
                     for &to in &relays {
                         // If the relay queue is full, a list of digests lets the peer fetch the
                         // rest.
@@ -204,14 +204,14 @@ impl Node {
     /// worker has taken over gossip with a new node. Without adopting it, this member's further
     /// hits would stay hidden behind the peer's maximum.
     // defines: rep-11
-    fn on_own_echo(&mut self, shelf: u32, batch: &Batch) {
+    fn on_own_echo(&mut self, group: u32, batch: &Batch) {
         for row in batch.rows() {
             let cells = &mut self.cx.cells;
-            match cells.find_or_insert(shelf, row.key, None, row.count) {
+            match cells.find_or_insert(group, row.key, None, row.count) {
                 Ok(id) => {
                     if self.cx.cells.raise_own(id, row.count) {
                         self.cx.stats.rows_raised += 1;
-                        self.own_count_returned(shelf, id);
+                        self.own_count_returned(group, id);
                     }
                 }
                 Err(why) => self.cx.refused(why, Some(self.cx.me)),
@@ -232,8 +232,8 @@ impl Node {
         let Some(sender) = self.membership.links().get(link_id).and_then(Link::origin) else {
             return;
         };
-        let shelf = match self.cx.cells.shelf_or_new(limiter, spread.epoch) {
-            Ok(shelf) => shelf,
+        let group = match self.cx.cells.group_or_new(limiter, spread.epoch) {
+            Ok(group) => group,
             Err(why) => return self.cx.refused(why, Some(sender)),
         };
         // The section refers to origins by number, and 0 is its sender.
@@ -242,7 +242,7 @@ impl Node {
         // Rows that answer this member's repair request are passed on only at a limited rate.
         let answer = self.repair.is_answer(link_id, limiter, spread.epoch);
         let forward = self.forwarding.may_forward(rows, answer, now);
-        let mut rises = self.take_spread(shelf, spread, &names, forward);
+        let mut rises = self.take_spread(group, spread, &names, forward);
         // Catch-up traffic does not reflect the current hit rate. spec: bnd-5
         let link = self.membership.links().get(link_id);
         if !answer || link.is_some_and(Link::is_caught_up) {
@@ -255,7 +255,8 @@ impl Node {
             }
         }
         let raised = self.cx.stats.rows_raised - before;
-        // Credits the rows to a pending *whole* repair, which covers all origins of the shelf.
+        // Credits the rows to a pending *whole* repair, which covers all origins of the epoch
+        // group.
         self.repair.whole_progressed(
             link_id,
             limiter,
@@ -269,7 +270,7 @@ impl Node {
     /// Merges the section's counts, and returns the origin and size of each increase.
     fn take_spread(
         &mut self,
-        shelf: u32,
+        group: u32,
         spread: &Spread<'_>,
         names: &[Origin],
         forward: bool,
@@ -277,8 +278,8 @@ impl Node {
         let mut rises = Vec::new();
         let mut index: Vec<Option<OriginIdx>> = Vec::with_capacity(names.len());
         for &name in names {
-            if name != self.cx.me && self.cx.cells.accepts(shelf, name) {
-                index.push(self.cx.cells.intern_on(shelf, name));
+            if name != self.cx.me && self.cx.cells.accepts(group, name) {
+                index.push(self.cx.cells.intern_on(group, name));
             } else {
                 index.push(None);
             }
@@ -294,14 +295,14 @@ impl Node {
                 match (index.get(number).copied().flatten(), names.get(number)) {
                     (Some(origin), _) => counts.push((origin, count)),
                     (None, Some(name)) if *name == self.cx.me => own = own.max(count),
-                    (None, Some(name)) if !self.cx.cells.accepts(shelf, *name) => {}
+                    (None, Some(name)) if !self.cx.cells.accepts(group, *name) => {}
                     (None, name) => self.cx.refused(Refused::Origins, name.copied()),
                 }
             }
             // Each origin once, with its largest count.
             counts.sort_unstable_by_key(|(origin, count)| (*origin, std::cmp::Reverse(*count)));
             counts.dedup_by_key(|(origin, _)| *origin);
-            self.take_key(shelf, key, own, &mut counts, forward);
+            self.take_key(group, key, own, &mut counts, forward);
             rises.append(&mut counts);
         }
         rises
@@ -314,7 +315,7 @@ impl Node {
     /// *archive*, the merged counts of departed origins.
     fn take_key(
         &mut self,
-        shelf: u32,
+        group: u32,
         key: Key,
         own: u32,
         counts: &mut Vec<(OriginIdx, u32)>,
@@ -328,7 +329,7 @@ impl Node {
         let total = all
             .iter()
             .fold(own, |sum, (_, count)| sum.saturating_add(*count));
-        let id = match self.cx.cells.find_or_insert(shelf, key, creator, total) {
+        let id = match self.cx.cells.find_or_insert(group, key, creator, total) {
             Ok(id) => id,
             Err(why) => {
                 counts.clear();
@@ -338,17 +339,17 @@ impl Node {
         // Adopt a count of this incarnation that a peer kept, as `on_own_echo` does.
         if own > 0 && self.cx.cells.raise_own(id, own) {
             self.cx.stats.rows_raised += 1;
-            self.own_count_returned(shelf, id);
+            self.own_count_returned(group, id);
         }
         // A full store forwards only increases of counts that it holds. An evicted count would
         // otherwise look new on each return, and circulate until its epoch ends.
         // defines: dis-15
         let mut doubtful = Vec::new();
-        if forward && self.cx.cells.is_saturated(shelf) {
+        if forward && self.cx.cells.is_saturated(group) {
             let origins = all.iter().map(|(origin, _)| *origin);
             doubtful.extend(origins.filter(|origin| self.cx.cells.count_of(id, *origin) == 0));
         }
-        if let Err(why) = self.cx.cells.raise_many(shelf, id, counts) {
+        if let Err(why) = self.cx.cells.raise_many(group, id, counts) {
             let refused: Vec<_> = all
                 .iter()
                 .filter(|(origin, _)| self.cx.cells.count_of(id, *origin) == 0)
@@ -362,34 +363,34 @@ impl Node {
         self.cx.stats.rows_raised += counts.len() as u64;
         self.cx.queue_total(id);
         self.replication
-            .requeue(shelf, id, &mut self.forwarding, &mut self.cx);
-        self.rises_in_hits(shelf, id, counts);
+            .requeue(group, id, &mut self.forwarding, &mut self.cx);
+        self.rises_in_hits(group, id, counts);
         if forward {
             for (origin, _) in counts.iter() {
                 if !self.cx.cells.origins().is_archive(*origin) && !doubtful.contains(origin) {
                     self.forwarding
-                        .queue_update(shelf, id, *origin, &mut self.cx);
+                        .queue_update(group, id, *origin, &mut self.cx);
                 }
             }
         }
     }
 
-    /// Sets the wire name of a token bucket's slots; the limiter's plain epochs keep theirs.
-    /// `series` has the width and rate of the slots that this member writes.
-    pub fn name_bucket(&mut self, limiter: RuleIdx, name: u64, series: Slot) {
+    /// Sets the wire name of a token bucket's intervals; the limiter's plain epochs keep theirs.
+    /// `series` has the width and rate of the intervals that this member writes.
+    pub fn name_bucket(&mut self, limiter: RuleIdx, name: u64, series: Interval) {
         self.cx.limiters.name_bucket(limiter, name, series);
     }
 
-    /// Raises this incarnation's record of a key in a slot. False if it was already as high.
+    /// Raises this incarnation's record of a key in an interval. False if it was already as high.
     pub fn record(
         &mut self,
         limiter: RuleIdx,
         key: Key,
-        slot: Slot,
+        interval: Interval,
         record: Record,
         now: Now,
     ) -> bool {
-        let (epoch, count) = slot.encode(record);
+        let (epoch, count) = interval.encode(record);
         let raises = count > self.own_count(limiter, key, epoch);
         if raises {
             self.handle(
@@ -405,23 +406,27 @@ impl Node {
         raises
     }
 
-    /// This incarnation's hits of a key in a slot, and the time of the first.
-    pub fn own_hits(&self, limiter: RuleIdx, key: Key, slot: Slot) -> Option<(u32, u64)> {
-        match slot.decode(slot.epoch(), self.own_count(limiter, key, slot.epoch())) {
+    /// This incarnation's hits of a key in an interval, and the time of the first.
+    pub fn own_hits(&self, limiter: RuleIdx, key: Key, interval: Interval) -> Option<(u32, u64)> {
+        match interval.decode(
+            interval.epoch(),
+            self.own_count(limiter, key, interval.epoch()),
+        ) {
             Record::Hits { hits, first_ns } if hits > 0 => Some((hits, first_ns)),
             _ => None,
         }
     }
 
     /// Calls `f` with every origin's records of a key, this incarnation's included.
-    pub fn each_record(&self, limiter: RuleIdx, key: Key, f: &mut dyn FnMut(Slot, Record)) {
+    pub fn each_record(&self, limiter: RuleIdx, key: Key, f: &mut dyn FnMut(Interval, Record)) {
         self.counter(limiter, key).each_record(f);
     }
 
-    /// Converts increases of a cell's counts into hits. The two differ for a token bucket's slots.
-    fn rises_in_hits(&self, shelf: u32, id: u32, rises: &mut [(OriginIdx, u32)]) {
-        let epoch = self.cx.cells.shelf(shelf).map_or(0, |shelf| shelf.epoch);
-        if Slot::of(epoch).is_some() {
+    /// Converts increases of a cell's counts into hits. The two differ for a token bucket's
+    /// intervals.
+    fn rises_in_hits(&self, group: u32, id: u32, rises: &mut [(OriginIdx, u32)]) {
+        let epoch = self.cx.cells.group(group).map_or(0, |group| group.epoch);
+        if Interval::of(epoch).is_some() {
             for (origin, rise) in rises {
                 let count = self.cx.cells.count_of(id, *origin);
                 *rise = hits_between(epoch, count.saturating_sub(*rise), count);
@@ -430,15 +435,15 @@ impl Node {
     }
 
     /// Re-evaluates whether a key's unpublished hits are *urgent*, and so go out in the next send
-    /// round. Its token bucket lacks `used` tokens in the `current` slot.
-    pub fn reconsider(&mut self, limiter: RuleIdx, key: Key, current: Slot, used: u64) {
-        for back in 0..=WAITING_SLOTS {
-            let slot = current.at(current.start_ns.saturating_sub(back * current.width_ns));
-            if let Some(shelf) = self.cx.cells.shelf_at(limiter, slot.epoch())
-                && let Some(id) = self.cx.cells.find(shelf, key)
+    /// round. Its token bucket lacks `used` tokens in the `current` interval.
+    pub fn reconsider(&mut self, limiter: RuleIdx, key: Key, current: Interval, used: u64) {
+        for back in 0..=WAITING_INTERVALS {
+            let interval = current.at(current.start_ns.saturating_sub(back * current.width_ns));
+            if let Some(group) = self.cx.cells.group_at(limiter, interval.epoch())
+                && let Some(id) = self.cx.cells.find(group, key)
             {
                 self.replication
-                    .queue_owing(shelf, id, used, &mut self.forwarding, &mut self.cx);
+                    .queue_owing(group, id, used, &mut self.forwarding, &mut self.cx);
             }
         }
     }
@@ -456,21 +461,21 @@ impl Node {
         let cells = &self.cx.cells;
         cells.prefetch_counts(self.cx.outbox.next_totals().take(count));
         self.cx.outbox.next_totals().take(count).filter_map(|id| {
-            let shelf = cells.shelf(cells.shelf_of(id)?)?;
-            Some((shelf.limiter, cells.cell(id).key()))
+            let group = cells.group(cells.group_of(id)?)?;
+            Some((group.limiter, cells.cell(id).key()))
         })
     }
 
     /// A hint that the recent counts of these keys are about to be read.
     pub fn prefetch(&self, limiter: RuleIdx, keys: &[Key]) {
-        self.prefetch_newest(limiter, keys, Slot::LIVE as usize);
+        self.prefetch_newest(limiter, keys, Interval::LIVE as usize);
     }
 
     /// Like [`Node::prefetch`], for the given number of newest epochs.
     pub fn prefetch_newest(&self, limiter: RuleIdx, keys: &[Key], epochs: usize) {
-        let newest = self.cx.cells.shelves_of(limiter).rev();
-        for (_, shelf) in newest.take(epochs) {
-            self.cx.cells.prefetch(shelf, keys);
+        let newest = self.cx.cells.groups_of(limiter).rev();
+        for (_, group) in newest.take(epochs) {
+            self.cx.cells.prefetch(group, keys);
         }
     }
 
@@ -489,7 +494,7 @@ impl Node {
     pub(super) fn cell_of(&self, limiter: RuleIdx, key: Key, epoch: u64) -> Option<u32> {
         self.cx
             .cells
-            .find(self.cx.cells.shelf_at(limiter, epoch)?, key)
+            .find(self.cx.cells.group_at(limiter, epoch)?, key)
     }
 
     /// Records `hits` for rate measurement. `jump` is the largest increase of one count.

@@ -194,9 +194,9 @@ impl Node {
     }
 
     /// Sends the names at these indexes of the store to every peer.
-    pub fn publish_names(&mut self, places: &[u32]) {
-        if !places.is_empty() {
-            self.registers.log_names(places);
+    pub fn publish_names(&mut self, indexes: &[u32]) {
+        if !indexes.is_empty() {
+            self.registers.log_names(indexes);
             self.merged(Merged::Newer);
         }
     }

@@ -7,12 +7,12 @@ use gabion_admit::period::Periods;
 use gabion_wire::Tombstone;
 
 use crate::api::Count;
+use crate::interval::Interval;
 use crate::limits::SECOND;
 use crate::node::Node;
 use crate::node::crashes::LAPSES;
 use crate::node::exports::{KEPT_MAX_S, STOPS};
 use crate::retirement::{RetainedLimiter, Subject};
-use crate::slot::Slot;
 
 const HOUR_S: u64 = 3_600;
 /// Counts that last at least this long are quotas, which an operator must not lose unawares.
@@ -93,9 +93,9 @@ impl SavedQuotas {
 
     /// Whether a count belongs to a quota, and a decision or an export can still need it.
     pub fn includes(&self, count: &Count, now_ns: u64) -> bool {
-        if let Some(slot) = Slot::of(count.epoch) {
-            let end_ns = slot.after_ns(Slot::LIVE);
-            return end_ns - slot.start_ns >= QUOTA_NS && end_ns > now_ns;
+        if let Some(interval) = Interval::of(count.epoch) {
+            let end_ns = interval.after_ns(Interval::LIVE);
+            return end_ns - interval.start_ns >= QUOTA_NS && end_ns > now_ns;
         }
         let Some(limiter) = self.limiters.get(&count.limiter) else {
             return false;

@@ -56,10 +56,10 @@ impl Node {
     // defines: bud-9
     pub fn hurry_refund(&mut self, limiter: RuleIdx, key: Key, epoch: u64) {
         let cells = &self.cx.cells;
-        let Some(shelf) = cells.shelf_at(limiter, epoch) else {
+        let Some(group) = cells.group_at(limiter, epoch) else {
             return;
         };
-        let Some(id) = cells.find(shelf, key) else {
+        let Some(id) = cells.find(group, key) else {
             return;
         };
         let is_urgent = match key {
@@ -72,7 +72,7 @@ impl Node {
         };
         if is_urgent {
             self.replication
-                .queue_urgent(shelf, id, &mut self.forwarding, &mut self.cx);
+                .queue_urgent(group, id, &mut self.forwarding, &mut self.cx);
         }
     }
 

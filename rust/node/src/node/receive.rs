@@ -12,7 +12,7 @@
 //!
 //! - A *hello* is the message of the handshake, which *verifies* a peer's session.
 //! - A *status* describes its sender, such as its release, its clock and whether it is leaving.
-//! - *Registers* are the replicated values that are not counts: limiter resets (*eras*), flags, key
+//! - *Registers* are the replicated values that are not counts: limiter resets, flags, key
 //!   resets (*tombstones*), manual bans, and customers' names and *former* keys for usage exports.
 //! - A *channel* is a reliable stream for exact limits, and a *segment* is its part of a frame. A
 //!   *parcel* is a single message that is not resent.
@@ -158,9 +158,9 @@ impl Node {
                     self.parcels.receive(Arrival::Left(sender));
                     membership.on_leave(link_id, cx);
                 }
-                Section::Eras(eras) => self.on_eras(link_id, eras),
+                Section::Generations(generations) => self.on_generations(link_id, generations),
                 Section::Flags(flags) => self.on_flags(link_id, flags),
-                Section::Place(place) => membership.on_ordinal(link_id, place),
+                Section::Ordinal(ordinal) => membership.on_ordinal(link_id, ordinal),
                 Section::Spread(spread) => self.on_spread(link_id, &spread),
                 Section::WholeDigest(whole) => repair.on_whole_digest(link_id, &whole, cx),
                 Section::WholeRequest(request) => repair.on_whole_request(link_id, &request, cx),

@@ -20,20 +20,20 @@ use gabion_rule::RuleIdx;
 use gabion_wire::KeyRing;
 
 use crate::api::{LimiterSpec, Now};
+use crate::interval::Interval;
 use crate::limiters::Limiters;
 use crate::limits::Tunables;
 use crate::node::Node;
 use crate::renumbering::Renumbering;
 use crate::repair::Repairer;
-use crate::slot::Slot;
 
 /// What a reload gives a node.
 pub struct Settings {
     /// As in [`crate::Config`].
     pub limiters: Vec<LimiterSpec>,
     /// The arguments of [`Node::name_bucket`] for each token bucket whose history is replicated, as
-    /// counts per time slot.
-    pub buckets: Vec<(RuleIdx, u64, Slot)>,
+    /// counts per interval.
+    pub buckets: Vec<(RuleIdx, u64, Interval)>,
     /// As in [`crate::Config`].
     pub keys: Option<KeyRing>,
     /// As in [`crate::Config`].
@@ -75,8 +75,8 @@ impl Node {
     /// Queues the peers' total of every key of a limiter as an effect again, so that the caller can
     /// rewrite them in its counter table.
     pub fn report_totals(&mut self, limiter: RuleIdx) {
-        for (_, shelf) in Vec::from_iter(self.cx.cells.shelves_of(limiter)) {
-            for id in self.cx.cells.ids_on(shelf) {
+        for (_, group) in Vec::from_iter(self.cx.cells.groups_of(limiter)) {
+            for id in self.cx.cells.ids_on(group) {
                 self.cx.queue_total(id);
             }
         }
@@ -109,7 +109,7 @@ impl Node {
     fn renumber(&mut self, old: &Limiters, renumbering: &Renumbering) {
         let new = &self.cx.limiters;
         // A token bucket's marks of lost hits travel under a name that changes with the rate, so
-        // they are dropped then, whereas its time slots stay.
+        // they are dropped then, whereas its intervals stay.
         self.cx.cells.renumber(new, renumbering, |limiter, epoch| {
             let new_name = renumbering
                 .get(limiter)

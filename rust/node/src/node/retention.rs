@@ -98,8 +98,8 @@ impl Node {
         all.filter(|limiter| usize::from(*limiter) < self.cx.limiters.configured())
     }
 
-    /// The content of a limiter's tombstone. A token bucket, which has a `series` of time slots, is
-    /// described by the name of those slots and an epoch length of 0.
+    /// The content of a limiter's tombstone. A token bucket, which has a `series` of intervals, is
+    /// described by the name of those intervals and an epoch length of 0.
     fn describe(&self, limiter: RuleIdx, until_ms: u64) -> Option<RetainedLimiter> {
         let spec = self.cx.limiters.get(usize::from(limiter))?;
         let (name, epoch_ns) = match self.cx.limiters.series(limiter) {

@@ -29,7 +29,7 @@ pub struct Base {
     pub limiter: RuleIdx,
     /// Which key.
     pub key: Key,
-    /// Which epoch, or [`crate::Slot::epoch`].
+    /// Which epoch, or [`crate::Interval::epoch`].
     pub epoch: u64,
     /// How many hits.
     pub count: u32,
@@ -62,7 +62,7 @@ impl Node {
     /// A scan starts at 0 and sees every count that exists throughout it.
     ///
     /// The cursor is the id of a *cell*, the store's record of one limiter, epoch and key. A cell
-    /// has a count for each *origin* (run of a member), and its *shelf* gives its limiter and
+    /// has a count for each *origin* (run of a member), and its *epoch group* gives its limiter and
     /// epoch.
     pub fn export(&self, mut cursor: u32, batch: usize) -> (Vec<Count>, Option<u32>) {
         let mut counts = Vec::with_capacity(batch);
@@ -73,10 +73,10 @@ impl Node {
             }
             cursor = id + 1;
             let cells = &self.cx.cells;
-            let Some(shelf) = cells.shelf_of(id).and_then(|shelf| cells.shelf(shelf)) else {
+            let Some(group) = cells.group_of(id).and_then(|group| cells.group(group)) else {
                 continue;
             };
-            let Some(limiter) = self.cx.limiters.wire_name(shelf.limiter, shelf.epoch) else {
+            let Some(limiter) = self.cx.limiters.wire_name(group.limiter, group.epoch) else {
                 continue;
             };
             let cell = cells.cell(id);
@@ -88,7 +88,7 @@ impl Node {
             let all = named.chain(own);
             counts.extend(all.map(|(origin, value)| Count {
                 limiter,
-                epoch: shelf.epoch,
+                epoch: group.epoch,
                 origin,
                 key: cell.key(),
                 value,
@@ -130,29 +130,29 @@ impl Node {
         if count.key == LOSS_MARK {
             cells.restore_loss_mark(limiter, count.epoch);
         }
-        let shelf = cells.shelf_or_new(limiter, count.epoch)?;
+        let group = cells.group_or_new(limiter, count.epoch)?;
         if count.origin == self.cx.me {
-            let id = cells.find_or_insert(shelf, count.key, None, count.value)?;
+            let id = cells.find_or_insert(group, count.key, None, count.value)?;
             // The count is higher than the node's, so it is published and the pump is told.
             if cells.raise_own(id, count.value) {
-                self.own_count_returned(shelf, id);
+                self.own_count_returned(group, id);
             }
             return Ok(());
         }
         // An archive (the merged counts of departed origins) is skipped if it covers other origins
         // than the archive here, since hits could count twice.
-        if !cells.accepts(shelf, count.origin) {
+        if !cells.accepts(group, count.origin) {
             return Ok(());
         }
         let origin = cells
-            .intern_on(shelf, count.origin)
+            .intern_on(group, count.origin)
             .ok_or(Refused::Origins)?;
-        let id = cells.find_or_insert(shelf, count.key, Some(origin), count.value)?;
-        if cells.raise_remote(shelf, id, origin, count.value)? > 0 {
+        let id = cells.find_or_insert(group, count.key, Some(origin), count.value)?;
+        if cells.raise_remote(group, id, origin, count.value)? > 0 {
             // The new total leaves less quota, which can make unpublished local hits urgent.
             self.cx.queue_total(id);
             self.replication
-                .requeue(shelf, id, &mut self.forwarding, &mut self.cx);
+                .requeue(group, id, &mut self.forwarding, &mut self.cx);
         }
         Ok(())
     }

@@ -40,8 +40,8 @@ impl Node {
     /// Sets this member's *ordinal*, the configured number that selects its share of a limit under
     /// strict pacing. Keepalives announce it, so that duplicates are reported. They do not while
     /// this member *forwards*, which is to spread counts through random peers. spec: pace-6
-    pub fn set_place(&mut self, place: Option<u32>) {
-        self.membership.set_place(place);
+    pub fn set_ordinal(&mut self, ordinal: Option<u32>) {
+        self.membership.set_ordinal(ordinal);
     }
 
     /// Sets the fingerprint of the secret that counter keys are hashed with; 0 means unknown.

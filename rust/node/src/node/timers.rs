@@ -29,8 +29,8 @@ use crate::membership::link::Link;
 use crate::node::Node;
 use crate::repair::Repairer;
 
-/// The store drops all records (cells) of an expired epoch (a shelf) at once, but frees only this
-/// many per call, which bounds the time that one call takes.
+/// The store drops all records (cells) of an expired epoch (an epoch group) at once, but frees only
+/// this many per call, which bounds the time that one call takes.
 const CELLS_PER_CALL: usize = 4_096;
 /// The interval of upkeep: warnings, relays, compaction and gauges.
 const UPKEEP_EVERY_NS: u64 = SECOND;
@@ -49,7 +49,7 @@ pub(crate) struct Timers {
     upkeep: Chore,
     /// Cluster time minus monotonic time at the last expiry check.
     clock_base: u64,
-    /// Whether dropped shelves may still hold memory.
+    /// Whether dropped epoch groups may still hold memory.
     reclaiming: bool,
 }
 
@@ -111,7 +111,7 @@ impl Node {
     /// Reports the peers' total of every key to the caller again.
     pub(super) fn queue_all_totals(&mut self) {
         for id in 0..self.cx.cells.id_limit() {
-            if self.cx.cells.shelf_of(id).is_some() {
+            if self.cx.cells.group_of(id).is_some() {
                 self.cx.queue_total(id);
             }
         }
@@ -131,7 +131,7 @@ impl Node {
         let stats = &mut self.cx.stats;
         stats.cells = u64::from(self.cx.cells.len());
         stats.origins = self.cx.cells.origins().len() as u64;
-        stats.shelves = self.cx.cells.shelf_count() as u64;
+        stats.shelves = self.cx.cells.group_count() as u64;
     }
 
     /// Drops expired epochs and, after a clock step, those that are now too far ahead. spec: time-5

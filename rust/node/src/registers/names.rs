@@ -21,9 +21,9 @@ const RECEIVED_BYTES_MAX: usize = 1 << 24;
 
 /// The adapter's store of names.
 pub trait NameSource: Debug + Send + Sync + RefUnwindSafe {
-    /// Seals the names at the first few `places` into at most `room` bytes. Returns the sealed
+    /// Seals the names at the first few `indexes` into at most `room` bytes. Returns the sealed
     /// bytes, and how many places it has used, which is at least one.
-    fn for_peers(&self, places: &mut dyn Iterator<Item = u32>, room: usize) -> (Vec<u8>, usize);
+    fn for_peers(&self, indexes: &mut dyn Iterator<Item = u32>, room: usize) -> (Vec<u8>, usize);
 
     /// Seals all names, with the texts that peers must not get.
     fn for_state_file(&self) -> Vec<u8>;
@@ -34,7 +34,7 @@ struct Change {
     /// The position in the register log. Names and other registers draw from one sequence, so a
     /// link needs only one cursor for both.
     position: u64,
-    place: u32,
+    index: u32,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -76,9 +76,9 @@ impl NameLog {
     pub(super) fn section(&self, cursor: u64, before: u64, room: usize) -> Option<(Vec<u8>, u64)> {
         let changes = self.after(cursor);
         let due = changes.iter().take_while(|change| change.position < before);
-        let mut places = due.map(|change| change.place).peekable();
-        places.peek()?;
-        let (sealed, used) = self.source.as_ref()?.for_peers(&mut places, room);
+        let mut indexes = due.map(|change| change.index).peekable();
+        indexes.peek()?;
+        let (sealed, used) = self.source.as_ref()?.for_peers(&mut indexes, room);
         Some((sealed, changes.get(used.checked_sub(1)?)?.position))
     }
 
@@ -101,7 +101,7 @@ impl NameLog {
         if self.changes.len() > 2 * self.distinct.max(1 << 13) {
             let mut seen = BTreeSet::new();
             self.changes.reverse();
-            self.changes.retain(|change| seen.insert(change.place));
+            self.changes.retain(|change| seen.insert(change.index));
             self.changes.reverse();
             self.distinct = self.changes.len();
         }
@@ -110,11 +110,11 @@ impl NameLog {
 
 impl Registers {
     /// Records that the names at these places have changed.
-    pub(crate) fn log_names(&mut self, places: &[u32]) {
-        for &place in places {
+    pub(crate) fn log_names(&mut self, indexes: &[u32]) {
+        for &index in indexes {
             self.head += 1;
             let position = self.head;
-            self.names.changes.push(Change { position, place });
+            self.names.changes.push(Change { position, index });
         }
         self.names.compact();
     }

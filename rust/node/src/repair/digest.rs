@@ -1,14 +1,15 @@
 //! Chooses the per-origin digests to announce, and compares those that arrive.
 //!
 //! Members find lost counts (*rows*) by comparing digests. A digest is the row count and hash of
-//! the counts of one *origin* (run of a member) on a *shelf* (one limiter and epoch). A member
-//! sends its own digests only after all published rows, so without loss they match even for hot
-//! keys. A mismatch means that rows were lost, delayed or rejected, and queues a repair.
+//! the counts of one *origin* (run of a member) in an *epoch group* (one limiter and epoch). A
+//! member sends its own digests only after all published rows, so without loss they match even for
+//! hot keys. A mismatch means that rows were lost, delayed or rejected, and queues a repair.
 //! spec: rep-6
 //!
 //! Digests are announced in three ways:
 //!
-//! - A *digest list* covers every shelf at once, when a link comes up or has lost rows. spec: rep-8
+//! - A *digest list* covers every epoch group at once, when a link comes up or has lost rows.
+//!   spec: rep-8
 //! - Each keepalive carries one of this member's own digests, in rotation.
 //! - Each keepalive also carries one digest of a *departed* origin, which has no live session to
 //!   announce its own. A member skips a digest that a peer with a lower node id has announced
@@ -44,10 +45,10 @@ const FOREIGN_STEPS: usize = 64;
 const MAX_DOUBLINGS: u8 = 6;
 
 impl Repairer {
-    /// This member's digest of one shelf; `None` when it holds nothing of that origin. An `origin`
-    /// of `None` is this member itself.
-    pub(super) fn digest_of(shelf: u32, origin: Option<OriginIdx>, cx: &Context) -> Option<Digest> {
-        let s = cx.cells.shelf(shelf)?;
+    /// This member's digest of one epoch group; `None` when it holds nothing of that origin. An
+    /// `origin` of `None` is this member itself.
+    pub(super) fn digest_of(group: u32, origin: Option<OriginIdx>, cx: &Context) -> Option<Digest> {
+        let s = cx.cells.group(group)?;
         let (rows, hash, name) = match origin {
             None => (s.own_rows, s.own_sum, None),
             Some(o) => {
@@ -79,8 +80,8 @@ impl Repairer {
     /// Continues a link's digest list until `out` has `most` entries, and clears the list once it
     /// is complete.
     ///
-    /// On each shelf this member's own digest comes first, so `list.origins` is one more than the
-    /// index of the next remote origin. An epoch that is about to end is left out.
+    /// In each epoch group this member's own digest comes first, so `list.origins` is one more than
+    /// the index of the next remote origin. An epoch that is about to end is left out.
     pub(super) fn list_digests(
         session: &mut Session,
         link: &Link,
@@ -91,18 +92,18 @@ impl Repairer {
     ) {
         let Some(mut list) = session.list else { return };
         while out.len() < most {
-            let Some((shelf_id, shelf)) = cx.cells.shelf_after(list.after) else {
+            let Some((group_id, group)) = cx.cells.group_after(list.after) else {
                 session.list = None;
                 return;
             };
-            let name = (shelf.limiter, shelf.epoch);
-            if cx.is_lasting(shelf.limiter, shelf.epoch) {
+            let name = (group.limiter, group.epoch);
+            if cx.is_lasting(group.limiter, group.epoch) {
                 if list.origins == 0 {
-                    out.extend(Self::digest_of(shelf_id, None, cx));
+                    out.extend(Self::digest_of(group_id, None, cx));
                     list.origins = 1;
                 }
                 while out.len() < most {
-                    let Some(sum) = shelf.origins.get(list.origins - 1) else {
+                    let Some(sum) = group.origins.get(list.origins - 1) else {
                         break;
                     };
                     list.origins += 1;
@@ -114,11 +115,11 @@ impl Repairer {
                             || link.relays(o)
                             || (list.foreign && Self::has_departed(o, membership, cx))
                     }) {
-                        out.extend(Self::digest_of(shelf_id, Some(sum.origin), cx));
+                        out.extend(Self::digest_of(group_id, Some(sum.origin), cx));
                     }
                 }
-                // The frame is full, and the next one continues on this shelf.
-                if shelf.origins.len() >= list.origins {
+                // The frame is full, and the next one continues in this epoch group.
+                if group.origins.len() >= list.origins {
                     break;
                 }
             }
@@ -128,17 +129,17 @@ impl Repairer {
         session.list = Some(list);
     }
 
-    /// The next own digest in a link's keepalive rotation. After the last shelf it returns `None`
-    /// once, and then starts again.
+    /// The next own digest in a link's keepalive rotation. After the last epoch group it returns
+    /// `None` once, and then starts again.
     pub(super) fn rotate_digest(session: &mut Session, cx: &Context) -> Option<Digest> {
         for _ in 0..FOREIGN_STEPS {
-            let Some((shelf_id, shelf)) = cx.cells.shelf_after(session.rotate) else {
+            let Some((group_id, group)) = cx.cells.group_after(session.rotate) else {
                 session.rotate = None;
                 return None;
             };
-            session.rotate = Some((shelf.limiter, shelf.epoch));
-            if cx.is_lasting(shelf.limiter, shelf.epoch)
-                && let Some(digest) = Self::digest_of(shelf_id, None, cx)
+            session.rotate = Some((group.limiter, group.epoch));
+            if cx.is_lasting(group.limiter, group.epoch)
+                && let Some(digest) = Self::digest_of(group_id, None, cx)
             {
                 return Some(digest);
             }
@@ -147,20 +148,20 @@ impl Repairer {
     }
 
     /// The next digest of a departed origin that no peer with a lower node id is serving. The
-    /// announcer keeps the place in the walk over all shelves and their origins. spec: rep-10
+    /// announcer keeps the place in the walk over all epoch groups and their origins. spec: rep-10
     fn next_departed_digest(&mut self, membership: &Membership, cx: &Context) -> Option<Digest> {
         let now = cx.now.mono_ns;
         for _ in 0..FOREIGN_STEPS {
             let index = std::mem::take(&mut self.announcer.next_origin);
-            let Some((shelf_id, shelf)) = cx.cells.shelf_after(self.announcer.after) else {
+            let Some((group_id, group)) = cx.cells.group_after(self.announcer.after) else {
                 self.announcer.after = None;
                 return None;
             };
-            let Some(sum) = shelf.origins.get(index).copied() else {
-                self.announcer.after = Some((shelf.limiter, shelf.epoch));
+            let Some(sum) = group.origins.get(index).copied() else {
+                self.announcer.after = Some((group.limiter, group.epoch));
                 continue;
             };
-            let lasting = cx.is_lasting(shelf.limiter, shelf.epoch);
+            let lasting = cx.is_lasting(group.limiter, group.epoch);
             self.announcer.next_origin = index + 1;
             let served =
                 now < sum.served_at_ns + SERVED_FOR_NS && Self::still_serves(&sum, membership);
@@ -172,7 +173,7 @@ impl Repairer {
             if lasting
                 && gone
                 && !served
-                && let Some(digest) = Self::digest_of(shelf_id, Some(sum.origin), cx)
+                && let Some(digest) = Self::digest_of(group_id, Some(sum.origin), cx)
             {
                 return Some(digest);
             }
@@ -230,43 +231,45 @@ impl Repairer {
             return;
         }
         let origin = scope.origin.unwrap_or(sender);
-        // The shelf is created if need be, since this member may have missed the entire epoch.
-        let Ok(shelf) = cx.cells.shelf_or_new(limiter, scope.epoch) else {
+        // The epoch group is created if need be, since this member may have missed the entire
+        // epoch.
+        let Ok(group) = cx.cells.group_or_new(limiter, scope.epoch) else {
             return;
         };
         // An *archive* is a made-up origin with the summed counts of departed ones. The archive of
         // another set of origins could count hits twice, and must not be merged.
-        if !cx.cells.accepts(shelf, origin) {
+        if !cx.cells.accepts(group, origin) {
             return;
         }
         let now = cx.now.mono_ns;
-        if Self::held_digest(shelf, origin, cx) == Some((rows, hash)) {
+        if Self::held_digest(group, origin, cx) == Some((rows, hash)) {
             cx.stats.digests_matched += 1;
-            if let Some(backoff) = Self::backoff(shelf, origin, cx) {
+            if let Some(backoff) = Self::backoff(group, origin, cx) {
                 *backoff = Backoff::default();
             }
             // The digests match, so a pending repair is unnecessary.
             self.repairs.cancel(link_id, (limiter, scope.epoch, origin));
             // That peer announces this third origin, so this member can stop doing so.
             if !direct && sender.node < cx.me.node {
-                Self::mark_served(shelf, origin, sender.node, now, cx);
+                Self::mark_served(group, origin, sender.node, now, cx);
             }
             return;
         }
         cx.stats.digests_mismatched += 1;
         if !direct {
             // The holders disagree, so this member announces its own digest again.
-            Self::mark_served(shelf, origin, 0, now, cx);
+            Self::mark_served(group, origin, 0, now, cx);
         }
         // A peer without rows has nothing to send.
         if rows > 0 {
-            self.want_repair(link_id, shelf, origin, rows, hash, cx);
+            self.want_repair(link_id, group, origin, rows, hash, cx);
         }
     }
 
-    /// The row count and hash of the counts of `origin` on a shelf; `None` if the shelf is gone.
-    pub(super) fn held_digest(shelf: u32, origin: Origin, cx: &Context) -> Option<(u32, u64)> {
-        let s = cx.cells.shelf(shelf)?;
+    /// The row count and hash of the counts of `origin` in an epoch group; `None` if the epoch
+    /// group is gone.
+    pub(super) fn held_digest(group: u32, origin: Origin, cx: &Context) -> Option<(u32, u64)> {
+        let s = cx.cells.group(group)?;
         if origin == cx.me {
             return Some((s.own_rows, s.own_sum));
         }
@@ -285,30 +288,30 @@ impl Repairer {
     }
 
     /// Records the node id of the peer that announces a departed origin's digest; 0 for none.
-    fn mark_served(shelf: u32, origin: Origin, by: u64, now: u64, cx: &mut Context) {
+    fn mark_served(group: u32, origin: Origin, by: u64, now: u64, cx: &mut Context) {
         let Some(idx) = cx.cells.origins().find(origin) else {
             return;
         };
-        if let Some(sum) = cx.cells.held_sum(shelf, idx) {
+        if let Some(sum) = cx.cells.held_sum(group, idx) {
             sum.served_by = by;
             sum.served_at_ns = now;
         }
     }
 
-    /// The repair backoff of an origin on a shelf, which is created if necessary.
-    pub(super) fn backoff(shelf: u32, origin: Origin, cx: &mut Context) -> Option<&mut Backoff> {
+    /// The repair backoff of an origin in an epoch group, which is created if necessary.
+    pub(super) fn backoff(group: u32, origin: Origin, cx: &mut Context) -> Option<&mut Backoff> {
         if origin == cx.me {
-            return cx.cells.own_backoff(shelf);
+            return cx.cells.own_backoff(group);
         }
         let idx = cx.cells.intern(origin)?;
-        Some(&mut cx.cells.sum_of(shelf, idx)?.backoff)
+        Some(&mut cx.cells.sum_of(group, idx)?.backoff)
     }
 
     /// Queues a repair unless the same digest is backed off or its rows would not fit. spec: rep-9
     fn want_repair(
         &mut self,
         link_id: usize,
-        shelf: u32,
+        group: u32,
         origin: Origin,
         rows: u32,
         hash: u64,
@@ -316,15 +319,15 @@ impl Repairer {
     ) {
         let now = cx.now.mono_ns;
         let base = cx.t.repair_backoff_ns;
-        let (held, _) = Self::held_digest(shelf, origin, cx).unwrap_or_default();
-        // A saturated shelf has lost counts to a full store, and would lose them again.
-        let full = self.repairs.is_full() || cx.cells.is_saturated(shelf);
-        let Some(s) = cx.cells.shelf(shelf) else {
+        let (held, _) = Self::held_digest(group, origin, cx).unwrap_or_default();
+        // A saturated epoch group has lost counts to a full store, and would lose them again.
+        let full = self.repairs.is_full() || cx.cells.is_saturated(group);
+        let Some(s) = cx.cells.group(group) else {
             return;
         };
         let subject = (s.limiter, s.epoch, origin);
         let queued = self.repairs.contains(subject);
-        let Some(backoff) = Self::backoff(shelf, origin, cx) else {
+        let Some(backoff) = Self::backoff(group, origin, cx) else {
             return;
         };
         // A peer that evicted rows never matches, and has nothing new until its digest changes.

@@ -4,22 +4,22 @@
 //! With *forwarding*, counts (*rows*) spread through random peers instead of going directly to
 //! every member. That misses a few members with each update, and a member gets the rows of one
 //! *origin* (run of a member) from many peers. So the members compare *whole digests*: a row count
-//! and a hash, which cover all origins on a shelf (one limiter and epoch). Twice a second, a member
-//! sends its next 16 to a random peer. On a mismatch, the peer queues a repair and replies once
-//! with its own digest, so both sides converge. spec: dis-6
+//! and a hash, which cover all origins in an epoch group (one limiter and epoch). Twice a second, a
+//! member sends its next 16 to a random peer. On a mismatch, the peer queues a repair and replies
+//! once with its own digest, so both sides converge. spec: dis-6
 //!
 //! In a repair, the member sends a hash for each partition of the keys. The peer queues that
 //! request as a *job*, and replies with the rows of the partitions that differ.
 //!
-//! Digests of busy shelves rarely match, so repairs are throttled. A shelf is repaired at most
-//! every 0.5 s, or every 1 s if the last repair raised nothing and nothing has changed locally.
-//! After 16 such fruitless repairs, peers with fewer rows are skipped. Repair pauses while the
-//! store is full. Repairs start in order of arrival, and a repair from a peer with fewer rows is
-//! not retried. A starting member requests all whole digests from three peers in turn.
+//! Digests of busy epoch groups rarely match, so repairs are throttled. An epoch group is repaired
+//! at most every 0.5 s, or every 1 s if the last repair raised nothing and nothing has changed
+//! locally. After 16 such fruitless repairs, peers with fewer rows are skipped. Repair pauses while
+//! the store is full. Repairs start in order of arrival, and a repair from a peer with fewer rows
+//! is not retried. A starting member requests all whole digests from three peers in turn.
 //!
-//! A *link* is the state for one peer, and a *cell* holds all origins' counts of one key on a
-//! shelf. A *packet* is a numbered batch of encoded rows, which `Forwarding` queues for a link. The
-//! origin `ALL` marks a repair or job as covering all origins.
+//! A *link* is the state for one peer, and a *cell* holds all origins' counts of one key in an
+//! epoch group. A *packet* is a numbered batch of encoded rows, which `Forwarding` queues for a
+//! link. The origin `ALL` marks a repair or job as covering all origins.
 // defines: dis-8
 
 use gabion_rule::RuleIdx;
@@ -57,7 +57,7 @@ impl Repairer {
         membership: &Membership,
         cx: &Context,
     ) -> Option<usize> {
-        if !forwarding.take_entropy_turn(cx) || cx.cells.shelf_count() == 0 {
+        if !forwarding.take_entropy_turn(cx) || cx.cells.group_count() == 0 {
             return None;
         }
         let link_id = Forwarding::choose_one(rng, membership)?;
@@ -94,9 +94,9 @@ impl Repairer {
             let Some(mut list) = session.whole.take().filter(|list| list.left > 0) else {
                 break;
             };
-            let next = cx.cells.shelf_after(list.after);
-            list.after = next.map(|(_, shelf)| (shelf.limiter, shelf.epoch));
-            // A list of all shelves, which a starting peer has requested, is not an exchange.
+            let next = cx.cells.group_after(list.after);
+            list.after = next.map(|(_, group)| (group.limiter, group.epoch));
+            // A list of all epoch groups, which a starting peer has requested, is not an exchange.
             if list.left <= PER_EXCHANGE {
                 self.walk = list.after; // the next exchange continues there
             }
@@ -117,14 +117,15 @@ impl Repairer {
         out
     }
 
-    /// This member's whole digest of a shelf. `None` if the shelf has no rows, or if its epoch is
-    /// not *lasting*: it ends within one keepalive interval, too soon for a repair to help.
+    /// This member's whole digest of an epoch group. `None` if the epoch group has no rows, or if
+    /// its epoch is not *lasting*: it ends within one keepalive interval, too soon for a repair to
+    /// help.
     fn whole_digest(limiter: RuleIdx, epoch: u64, cx: &Context) -> Option<Digest> {
         if !cx.is_lasting(limiter, epoch) {
             return None;
         }
-        let shelf = cx.cells.shelf_at(limiter, epoch)?;
-        let (rows, hash) = cx.cells.whole_of(shelf, cx.me);
+        let group = cx.cells.group_at(limiter, epoch)?;
+        let (rows, hash) = cx.cells.whole_of(group, cx.me);
         let limiter = cx.limiters.wire_name(limiter, epoch)?;
         let scope = Scope {
             limiter,
@@ -150,11 +151,12 @@ impl Repairer {
         if !cx.is_lasting(limiter, scope.epoch) {
             return;
         }
-        // The shelf is created if need be, since this member may have missed the entire epoch.
-        let Ok(shelf) = cx.cells.shelf_or_new(limiter, scope.epoch) else {
+        // The epoch group is created if need be, since this member may have missed the entire
+        // epoch.
+        let Ok(group) = cx.cells.group_or_new(limiter, scope.epoch) else {
             return;
         };
-        let held = cx.cells.whole_of(shelf, cx.me);
+        let held = cx.cells.whole_of(group, cx.me);
         let name = (limiter, scope.epoch);
         if held == (rows, hash) {
             cx.stats.digests_matched += 1;
@@ -170,7 +172,7 @@ impl Repairer {
             answers.push_back(name);
         }
         if rows > 0 {
-            self.want_whole(link_id, shelf, name, held, (rows, hash), cx);
+            self.want_whole(link_id, group, name, held, (rows, hash), cx);
         }
     }
 
@@ -179,7 +181,7 @@ impl Repairer {
     fn want_whole(
         &mut self,
         link_id: usize,
-        shelf: u32,
+        group: u32,
         name: (u16, u64),
         held: (u32, u64),
         announced: (u32, u64),
@@ -190,8 +192,8 @@ impl Repairer {
         let (announced_rows, _) = announced;
         let now = cx.now.mono_ns;
         let queued = self.repairs.contains((limiter, epoch, ALL));
-        // A saturated shelf has lost counts to a full store, and would lose them again.
-        let full = self.repairs.is_full() || cx.cells.is_saturated(shelf);
+        // A saturated epoch group has lost counts to a full store, and would lose them again.
+        let full = self.repairs.is_full() || cx.cells.is_saturated(group);
         let wait = self.waits.entry(name).or_default();
         // If this member's digest is the same as at the last repair, that repair brought nothing.
         let fruitless = if wait.held == held {
@@ -213,8 +215,8 @@ impl Repairer {
             .push(link_id, (limiter, epoch, ALL), announced, held_rows);
     }
 
-    /// Queues a peer's request for the rows of all origins. A request for a shelf that is not held,
-    /// or beyond the link's limit on jobs, gets no reply.
+    /// Queues a peer's request for the rows of all origins. A request for an epoch group that is
+    /// not held, or beyond the link's limit on jobs, gets no reply.
     pub(crate) fn on_whole_request(
         &mut self,
         link_id: usize,
@@ -226,7 +228,7 @@ impl Repairer {
         let Some(limiter) = cx.accept_scope(scope.limiter, scope.epoch, 0) else {
             return;
         };
-        let kept = cx.cells.shelf_at(limiter, scope.epoch).is_some();
+        let kept = cx.cells.group_at(limiter, scope.epoch).is_some();
         let session = &mut self.sessions[link_id];
         if !kept || session.jobs.len() >= MAX_JOBS_PER_LINK {
             cx.stats.requests_refused += 1;
@@ -283,13 +285,13 @@ impl Repairer {
         let mut updates = Vec::new();
         let mut counts = Vec::new();
         while (updates.len() as u64) < REPAIR_BATCH_ROWS {
-            let Some((shelf, cell)) = Self::whole_next(job, cx) else {
+            let Some((group, cell)) = Self::whole_next(job, cx) else {
                 break;
             };
             // `emitted` is this member's own published count, and `NO_ORIGIN` stands for it.
             if cx.cells.cell(cell).emitted > 0 {
                 updates.push(Update {
-                    shelf,
+                    group,
                     cell,
                     origin: NO_ORIGIN,
                 });
@@ -297,7 +299,7 @@ impl Repairer {
             cx.cells.counts_of(cell, &mut counts);
             for &(origin, _) in &counts {
                 updates.push(Update {
-                    shelf,
+                    group,
                     cell,
                     origin,
                 });
@@ -308,22 +310,23 @@ impl Repairer {
         (forwarding.packets_of(&updates, cx), rows, done)
     }
 
-    /// The shelf and id of the next cell to send for a job; `None` when the job is done. The first
-    /// call finds the partitions that differ, whose cells are then listed one partition at a time.
+    /// The epoch group and id of the next cell to send for a job; `None` when the job is done. The
+    /// first call finds the partitions that differ, whose cells are then listed one partition at a
+    /// time.
     fn whole_next(job: &mut Job, cx: &Context) -> Option<(u32, u32)> {
-        let shelf = cx.cells.shelf_at(job.limiter, job.epoch)?;
+        let group = cx.cells.group_at(job.limiter, job.epoch)?;
         if job.differ.is_none() {
             let mine = cx
                 .cells
-                .whole_sums(shelf, cx.me, job.parts_log2, job.first, job.sums.len());
+                .whole_sums(group, cx.me, job.parts_log2, job.first, job.sums.len());
             job.differ = Some(job.differing(mine));
         }
         loop {
             if let Some(id) = job.ids.pop() {
-                return Some((shelf, id));
+                return Some((group, id));
             }
             let part = job.differ.as_mut()?.pop()?;
-            job.ids = cx.cells.whole_ids(shelf, job.parts_log2, part);
+            job.ids = cx.cells.whole_ids(group, job.parts_log2, part);
         }
     }
 
@@ -354,6 +357,6 @@ impl Repairer {
     // defines: dis-13
     pub(crate) fn expire_whole_backoffs(&mut self, cx: &Context) {
         self.waits
-            .retain(|&(limiter, epoch), _| cx.cells.shelf_at(limiter, epoch).is_some());
+            .retain(|&(limiter, epoch), _| cx.cells.group_at(limiter, epoch).is_some());
     }
 }

@@ -10,7 +10,7 @@
 //! fetched from one peer at a time; otherwise a joining member would get each row from all of them.
 //!
 //! A *link* is the state for one peer. A *whole* repair, whose origin is `ALL`, covers the rows of
-//! every origin at once. A *slot* is a place for one running repair.
+//! every origin at once.
 
 use gabion_wire::Origin;
 
@@ -252,12 +252,11 @@ impl Repairs {
         self.queue.iter().filter(|r| r.active)
     }
 
-    /// Positions of the repairs that could take a free slot. Rows of origins other than the peer
-    /// itself come from one peer at a time; `peer_on` returns the origin at the other end of a
-    /// link.
+    /// Positions of the repairs that could start. Rows of origins other than the peer itself come
+    /// from one peer at a time; `peer_on` returns the origin at the other end of a link.
     fn startable<'a>(
         &'a self,
-        slots: usize,
+        active_max: usize,
         peer_on: &'a impl Fn(usize) -> Option<Origin>,
     ) -> impl Iterator<Item = usize> + 'a {
         // The link, if any, from which rows of other origins are being fetched already.
@@ -265,7 +264,7 @@ impl Repairs {
             .active()
             .find(|r| peer_on(r.link) != Some(r.origin))
             .map(|r| r.link);
-        let candidates = if self.active().count() < slots {
+        let candidates = if self.active().count() < active_max {
             self.queue.len()
         } else {
             0
@@ -277,17 +276,17 @@ impl Repairs {
         })
     }
 
-    /// Starts repairs until `slots` are running; returns how many it started.
+    /// Starts repairs until `active_max` are running; returns how many it started.
     pub(super) fn start(
         &mut self,
-        slots: usize,
+        active_max: usize,
         now_ns: u64,
         peer_on: impl Fn(usize) -> Option<Origin>,
     ) -> u64 {
         let mut started = 0;
         loop {
             let Some(index) = self
-                .startable(slots, &peer_on)
+                .startable(active_max, &peer_on)
                 .find(|index| now_ns >= self.queue[*index].retry_at_ns)
             else {
                 return started;
@@ -300,7 +299,7 @@ impl Repairs {
     /// When a running repair next ends or has a request, or a waiting one can start.
     pub(super) fn deadline_ns(
         &self,
-        slots: usize,
+        active_max: usize,
         now_ns: u64,
         peer_on: impl Fn(usize) -> Option<Origin>,
     ) -> Option<u64> {
@@ -311,7 +310,7 @@ impl Repairs {
             .filter(|r| !r.has_request(now_ns))
             .map(Repair::due_ns);
         let waiting = self
-            .startable(slots, &peer_on)
+            .startable(active_max, &peer_on)
             .map(|index| self.queue[index].retry_at_ns);
         running.chain(waiting).min()
     }

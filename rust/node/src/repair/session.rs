@@ -241,13 +241,13 @@ impl Repairer {
                 session.jobs.push_front(job); // served by `feed_whole_jobs`
                 break;
             }
-            while let Some((shelf, id, origin)) = Self::job_next(&mut job, cx) {
+            while let Some((group, id, origin)) = Self::job_next(&mut job, cx) {
                 // For this member's own row, that is the published count, which its digest covers.
                 let count = cx.cells.announced(id, origin);
                 if count == 0 {
                     continue;
                 }
-                if plan.repaired >= tokens || !plan.row(shelf, origin, id, count) {
+                if plan.repaired >= tokens || !plan.row(group, origin, id, count) {
                     // The next frame continues with this row.
                     job.ids.push(id);
                     session.jobs.push_front(job);

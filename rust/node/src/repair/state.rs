@@ -6,9 +6,9 @@
 //! partitions whose sums differ from its own. The sibling modules hold the logic.
 //!
 //! Lists of digests and replies to requests can be far longer than a frame, so each has a cursor
-//! from which the next frame continues. A cursor names a shelf (the cells of one limiter and epoch)
-//! by its limiter and epoch, which stays valid when shelves come and go. A *whole* digest or
-//! request covers the counts of all origins, and any other covers one origin's.
+//! from which the next frame continues. A cursor names an epoch group (the cells of one limiter and
+//! epoch) by its limiter and epoch, which stays valid when epoch groups come and go. A *whole*
+//! digest or request covers the counts of all origins, and any other covers one origin's.
 
 use std::collections::VecDeque;
 
@@ -76,9 +76,9 @@ impl Job {
 /// has a digest of each limiter's settings, and then the digests of the counts.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct List {
-    /// The last shelf that has been listed completely.
+    /// The last epoch group that has been listed completely.
     pub(super) after: Option<(u16, u64)>,
-    /// On the shelf after `after`: origins already listed, the own one included.
+    /// In the epoch group after `after`: origins already listed, the own one included.
     pub(super) origins: usize,
     /// Whether to include departed origins, which no longer run. A peer gets those on request, or
     /// after it has reloaded.
@@ -90,7 +90,7 @@ pub(super) struct List {
 /// Whole digests to be sent on one link.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WholeList {
-    /// The last shelf that has been sent.
+    /// The last epoch group that has been sent.
     pub(super) after: Option<(u16, u64)>,
     /// How many more digests to send.
     pub(super) left: usize,
@@ -104,7 +104,7 @@ impl WholeList {
     };
 }
 
-/// The backoff for whole repairs of one shelf.
+/// The backoff for whole repairs of one epoch group.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WholeBackoff {
     /// The earliest time for the next repair.
@@ -134,7 +134,7 @@ pub(super) struct Session {
     /// The token bucket that limits repair rows, and when it was last refilled.
     pub(super) tokens: u64,
     pub(super) tokens_ns: u64,
-    /// The last shelf whose own digest went into a keepalive.
+    /// The last epoch group whose own digest went into a keepalive.
     pub(super) rotate: Option<(u16, u64)>,
     /// Queued "not kept" replies, which say that this member holds none of the requested rows.
     pub(super) not_kept: VecDeque<NotKept>,
@@ -170,9 +170,9 @@ impl Session {
 /// runs, so the members that hold its counts announce them. spec: rep-10
 #[derive(Debug, Default)]
 pub(crate) struct Announcer {
-    /// The shelf before the current one.
+    /// The epoch group before the current one.
     pub(super) after: Option<(u16, u64)>,
-    /// The index of the next origin on the current shelf.
+    /// The index of the next origin on the current epoch group.
     pub(super) next_origin: usize,
     /// The digest that all links carry in this round of keepalives.
     pub(super) digest: Option<Digest>,

@@ -10,25 +10,25 @@
 //!
 //! These rows are never deferred:
 //!
-//! - A row whose epoch or slot ends within 1.75 s, and any row while 131,072 are deferred.
+//! - A row whose epoch or interval ends within 1.75 s, and any row while 131,072 are deferred.
 //! - Those of a rule with a pace other than `fast`, a queue, a limit on concurrent requests,
 //!   reserved costs, limits per key or `notify`, or of a rule that a usage export lists. The
 //!   runtime names the other rules with [`Deferred::allow`].
 //! - Any row if the heartbeat is not the default, or with forwarding.
 //!
-//! An *epoch* is one time bucket, and a token bucket's epochs are called *slots*. A *shelf* holds
-//! the cells of one limiter and epoch. A cell's `own` is the local count, and `emitted` the count
-//! that was last published. The *bound* is the member's estimate of how many hits the cluster may
-//! admit beyond a limit.
+//! An *epoch* is one time bucket, and a token bucket's epochs are called *intervals*. An *epoch
+//! group* holds the cells of one limiter and epoch. A cell's `own` is the local count, and
+//! `emitted` the count that was last published. The *bound* is the member's estimate of how many
+//! hits the cluster may admit beyond a limit.
 // defines: rep-27
 
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::api::LimiterSpec;
 use crate::context::Context;
+use crate::interval::{Interval, hits_between};
 use crate::limits::{COLD_EARLY_NS, MS, Tunables};
 use crate::replication::emit::share_hits;
-use crate::slot::{Slot, hits_between};
 use crate::store::COLD;
 use crate::store::origins::{NO_ORIGIN, OriginIdx};
 
@@ -130,17 +130,17 @@ impl Deferred {
     /// Whether a row may be deferred. It never waits beyond its epoch, because the key's row in the
     /// next epoch would hold back a second share of the error budget.
     fn may_wait(&self, id: u32, cx: &Context) -> bool {
-        let Some(shelf) = cx
+        let Some(group) = cx
             .cells
-            .shelf_of(id)
-            .and_then(|shelf| cx.cells.shelf(shelf))
+            .group_of(id)
+            .and_then(|group| cx.cells.group(group))
         else {
             return false;
         };
-        let spec = &cx.limiters[usize::from(shelf.limiter)];
-        let end_ns = match Slot::of(shelf.epoch) {
-            Some(slot) => slot.after_ns(1),
-            None => (shelf.epoch + 1).saturating_mul(spec.epoch_ns),
+        let spec = &cx.limiters[usize::from(group.limiter)];
+        let end_ns = match Interval::of(group.epoch) {
+            Some(interval) => interval.after_ns(1),
+            None => (group.epoch + 1).saturating_mul(spec.epoch_ns),
         };
         end_ns.saturating_sub(DEFERRAL_NS) > cx.now.cluster_ns
             && self.limiters.contains(&spec.digest)
@@ -149,20 +149,20 @@ impl Deferred {
     /// Whether a row's unpublished hits have gathered while it was deferred, and are within what
     /// the bound lets a member hold back. Their number then says nothing about how fast the key
     /// grows. spec: bnd-5
-    pub(crate) fn has_gathered(&self, shelf: u32, id: u32, cx: &Context) -> bool {
+    pub(crate) fn has_gathered(&self, group: u32, id: u32, cx: &Context) -> bool {
         self.waiting.contains(id)
-            && cx.cells.shelf(shelf).is_some_and(|shelf| {
-                let spec = &cx.limiters[usize::from(shelf.limiter)];
+            && cx.cells.group(group).is_some_and(|group| {
+                let spec = &cx.limiters[usize::from(group.limiter)];
                 let cell = cx.cells.cell(id);
-                let hits = hits_between(shelf.epoch, cell.emitted, cell.own);
+                let hits = hits_between(group.epoch, cell.emitted, cell.own);
                 u64::from(hits) <= share_hits(spec.limit.into(), spec.error_budget_ppm, cx.members)
             })
     }
 
     /// Ends a row's deferral, and records whether its update is late. Must be called before any row
     /// is published.
-    pub(super) fn note_update(&mut self, shelf: u32, id: u32, cx: &mut Context) {
-        self.late.set(id, self.has_gathered(shelf, id, cx));
+    pub(super) fn note_update(&mut self, group: u32, id: u32, cx: &mut Context) {
+        self.late.set(id, self.has_gathered(group, id, cx));
         if self.waiting.contains(id) {
             // `COLD` says that the cell is queued. Without it, the next hit queues the cell again
             // for the ordinary flush.

@@ -37,22 +37,22 @@
 //! hit, or when remote counts end that condition. A quiet member sends such hits at once
 //! (*eagerly*), within a budget of 10 frames a second and a burst of 32.
 //!
-//! In the code, a row is a *cell* of the store, on the *shelf* of its limiter and epoch (time
+//! In the code, a row is a *cell* of the store, in the *epoch group* of its limiter and epoch (time
 //! bucket). The cell's `own` is the local count, and `emitted` the count that was last published.
 //! Its flags `URGENT` and `COLD` say in which queues it waits. The node calls `queue` when a local
 //! count rises, and `emit_due` as time passes.
 //!
 //! Published rows go to the *dirty log*, from which each peer's connection (*link*) sends. With
 //! *forwarding* they go instead to a few random peers, which pass them on. A token bucket's epochs
-//! are called *slots*. Its usage is its *debt*, the tokens that are spent and not yet refilled.
+//! are called *intervals*. Its usage is its *debt*, the tokens that are spent and not yet refilled.
 // defines: rep-3, rep-18
 
 use crate::api::LimiterSpec;
 use crate::context::Context;
 use crate::forwarding::Forwarding;
+use crate::interval::{Interval, hits_between};
 use crate::limits::{COLD_EARLY_NS, MS, SECOND};
 use crate::replication::Replication;
-use crate::slot::{Slot, hits_between};
 use crate::store::origins::NO_ORIGIN;
 use crate::store::{COLD, URGENT};
 
@@ -159,12 +159,12 @@ fn share(spec: &LimiterSpec, used: u64, members: u64) -> u64 {
     share_hits(left, spec.error_budget_ppm, members)
 }
 
-/// Whether a shelf's counts can still affect a decision or an export.
-fn is_needed(shelf: u32, cx: &Context) -> bool {
-    let Some(shelf) = cx.cells.shelf(shelf) else {
+/// Whether an epoch group's counts can still affect a decision or an export.
+fn is_needed(group: u32, cx: &Context) -> bool {
+    let Some(group) = cx.cells.group(group) else {
         return false;
     };
-    cx.now.cluster_ns < cx.cells.needed_until_ns(shelf.limiter, shelf.epoch)
+    cx.now.cluster_ns < cx.cells.needed_until_ns(group.limiter, group.epoch)
 }
 
 impl Replication {
@@ -222,19 +222,19 @@ impl Replication {
     /// Queues a cell with unpublished hits, as urgent or cold.
     pub(crate) fn queue(
         &mut self,
-        shelf: u32,
+        group: u32,
         id: u32,
         forwarding: &mut Forwarding,
         cx: &mut Context,
     ) {
-        self.queue_owing(shelf, id, 0, forwarding, cx);
+        self.queue_owing(group, id, 0, forwarding, cx);
     }
 
     /// Like [`Replication::queue`], for a cell whose token bucket has a debt of `owed` hits.
     /// spec: bkt-3
     pub(crate) fn queue_owing(
         &mut self,
-        shelf: u32,
+        group: u32,
         id: u32,
         owed: u64,
         forwarding: &mut Forwarding,
@@ -246,13 +246,13 @@ impl Replication {
             return;
         }
         let now = cx.now.mono_ns;
-        let urgent = match Self::urgency_of(shelf, id, pending, owed, cx) {
+        let urgent = match Self::urgency_of(group, id, pending, owed, cx) {
             Urgency::Urgent => true,
             Urgency::Eager => self.emit.take_eager_round(cx.stats.peers_up, now),
             Urgency::Cold => false,
         };
         if urgent {
-            self.queue_urgent(shelf, id, forwarding, cx);
+            self.queue_urgent(group, id, forwarding, cx);
         } else if !cell.has(COLD) {
             cx.cells.set_flag(id, COLD);
             // The margin covers the network delay, and a sleep of both members' drivers.
@@ -279,7 +279,7 @@ impl Replication {
     /// Queues a cell for the next round, however far it is from its limit.
     pub(crate) fn queue_urgent(
         &mut self,
-        shelf: u32,
+        group: u32,
         id: u32,
         forwarding: &mut Forwarding,
         cx: &mut Context,
@@ -290,7 +290,7 @@ impl Replication {
         }
         // The queue is bounded, so further rows do not wait for the round.
         if self.emit.urgent.len() >= cx.t.urgent_rows {
-            return self.publish(shelf, id, forwarding, cx);
+            return self.publish(group, id, forwarding, cx);
         }
         cx.cells.set_flag(id, URGENT);
         self.emit.urgent.push(id);
@@ -298,13 +298,13 @@ impl Replication {
 
     /// The urgency of a cell. A token bucket's is judged by its debt, `owed`, and a window's by the
     /// key's counts.
-    fn urgency_of(shelf: u32, id: u32, pending: u64, owed: u64, cx: &Context) -> Urgency {
-        let Some(s) = cx.cells.shelf(shelf) else {
+    fn urgency_of(group: u32, id: u32, pending: u64, owed: u64, cx: &Context) -> Urgency {
+        let Some(s) = cx.cells.group(group) else {
             return Urgency::Cold;
         };
         let spec = &cx.limiters[usize::from(s.limiter)];
-        // A slot's count also encodes a time, so its hits must be decoded.
-        if Slot::of(s.epoch).is_some() {
+        // An interval's count also encodes a time, so its hits must be decoded.
+        if Interval::of(s.epoch).is_some() {
             let cell = cx.cells.cell(id);
             return match hits_between(s.epoch, cell.emitted, cell.own) {
                 // The row is a *checkpoint*, which states a debt and has no hits to gather.
@@ -323,13 +323,13 @@ impl Replication {
         if urgency(spec, pending, here, cx.members) == Urgency::Urgent {
             return Urgency::Urgent;
         }
-        let used = here + Self::used_before(shelf, id, spec, cx);
+        let used = here + Self::used_before(group, id, spec, cx);
         urgency(spec, pending, used, cx.members)
     }
 
     /// Hits of the same key in the earlier live epochs, extrapolated beyond [`EPOCHS_READ`].
-    fn used_before(shelf: u32, id: u32, spec: &LimiterSpec, cx: &Context) -> u64 {
-        let Some(s) = cx.cells.shelf(shelf) else {
+    fn used_before(group: u32, id: u32, spec: &LimiterSpec, cx: &Context) -> u64 {
+        let Some(s) = cx.cells.group(group) else {
             return 0;
         };
         let key = cx.cells.cell(id).key();
@@ -340,7 +340,7 @@ impl Replication {
             let Some(epoch) = s.epoch.checked_sub(back) else {
                 break;
             };
-            if let Some(earlier) = cx.cells.shelf_at(s.limiter, epoch)
+            if let Some(earlier) = cx.cells.group_at(s.limiter, epoch)
                 && let Some(other) = cx.cells.find(earlier, key)
             {
                 used += cx.cells.total(other);
@@ -356,14 +356,14 @@ impl Replication {
     /// Re-evaluates a cold row after a remote increase, which may have made it urgent.
     pub(crate) fn requeue(
         &mut self,
-        shelf: u32,
+        group: u32,
         id: u32,
         forwarding: &mut Forwarding,
         cx: &mut Context,
     ) {
         let cell = cx.cells.cell(id);
         if cell.has(COLD) && !cell.has(URGENT) {
-            self.queue(shelf, id, forwarding, cx);
+            self.queue(group, id, forwarding, cx);
         }
     }
 
@@ -391,8 +391,8 @@ impl Replication {
             // The id may have been reused, so publish only cells that are still flagged.
             if cx.cells.cell(*id).has(URGENT) {
                 cx.cells.clear_flag(*id, URGENT);
-                if let Some(shelf) = cx.cells.shelf_of(*id) {
-                    self.publish(shelf, *id, forwarding, cx);
+                if let Some(group) = cx.cells.group_of(*id) {
+                    self.publish(group, *id, forwarding, cx);
                 }
             }
         }
@@ -405,8 +405,8 @@ impl Replication {
     fn fullness(id: u32, cx: &Context) -> u64 {
         let limit = cx
             .cells
-            .shelf_of(id)
-            .and_then(|s| cx.cells.shelf(s))
+            .group_of(id)
+            .and_then(|s| cx.cells.group(s))
             .and_then(|s| cx.limiters.get(usize::from(s.limiter)))
             .map_or(1, |l| u64::from(l.limit.max(1)));
         let count = cx.cells.total(id);
@@ -424,8 +424,8 @@ impl Replication {
             // The id may have been reused, so publish only cells that are still flagged.
             if cx.cells.cell(id).has(COLD) {
                 cx.cells.clear_flag(id, COLD);
-                if let Some(shelf) = cx.cells.shelf_of(id).filter(|shelf| is_needed(*shelf, cx)) {
-                    self.publish(shelf, id, forwarding, cx);
+                if let Some(group) = cx.cells.group_of(id).filter(|group| is_needed(*group, cx)) {
+                    self.publish(group, id, forwarding, cx);
                 }
             }
         }
@@ -433,14 +433,14 @@ impl Replication {
 
     /// Publishes a cell's own count if it has risen: to the dirty log, or to forwarding if that is
     /// active.
-    fn publish(&mut self, shelf: u32, id: u32, forwarding: &mut Forwarding, cx: &mut Context) {
+    fn publish(&mut self, group: u32, id: u32, forwarding: &mut Forwarding, cx: &mut Context) {
         let cell = cx.cells.cell(id);
         if cell.own > cell.emitted {
-            self.deferred.note_update(shelf, id, cx);
+            self.deferred.note_update(group, id, cx);
             // The cell remembers its position in the log, so that links skip its older entries.
-            cx.cells.publish(shelf, id, self.log.head());
+            cx.cells.publish(group, id, self.log.head());
             if forwarding.is_active() {
-                forwarding.queue_update(shelf, id, NO_ORIGIN, cx);
+                forwarding.queue_update(group, id, NO_ORIGIN, cx);
             } else {
                 self.log.push(id, cx.now.mono_ns);
                 // `due` caches when each link next has something to send.

@@ -62,8 +62,8 @@ impl DirtyLog {
         }
     }
 
-    /// The capacity is a power of two, so this is a remainder: with 8, position 13 is in slot 5.
-    fn slot(&self, pos: u64) -> usize {
+    /// The capacity is a power of two, so this is a remainder: with 8, position 13 is in offset 5.
+    fn offset(&self, pos: u64) -> usize {
         usize::try_from(pos & (self.cap as u64 - 1)).unwrap_or(0)
     }
 
@@ -75,11 +75,11 @@ impl DirtyLog {
 
     pub(super) fn push(&mut self, id: u32, now_ns: u64) {
         self.timestamps.push(self.head, now_ns);
-        let slot = self.slot(self.head);
+        let offset = self.offset(self.head);
         if self.ring.len() < self.cap {
             self.ring.push(id);
         } else {
-            self.ring[slot] = id;
+            self.ring[offset] = id;
         }
         self.head += 1;
     }
@@ -89,7 +89,7 @@ impl DirtyLog {
         if pos >= self.head || pos < self.tail() {
             return None;
         }
-        self.ring.get(self.slot(pos)).copied()
+        self.ring.get(self.offset(pos)).copied()
     }
 }
 

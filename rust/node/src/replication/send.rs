@@ -15,10 +15,11 @@
 //! Frames are never retransmitted as they were. A loss rewinds a cursor or queues a range of the
 //! log, so the next frame carries the current counts.
 //!
-//! An *origin* is one run of a member, and a *shelf* holds the cells of one limiter and epoch (time
-//! bucket). A *register* is a replicated setting, and has a log and a cursor of its own. A
-//! *tombstone* is a register that cancels or moves counts, or bans a key. A *digest list* has
-//! hashes of this member's counts, from which the peer finds and requests the rows that it lacks.
+//! An *origin* is one run of a member, and an *epoch group* holds the cells of one limiter and
+//! epoch (time bucket). A *register* is a replicated setting, and has a log and a cursor of its
+//! own. A *tombstone* is a register that cancels or moves counts, or bans a key. A *digest list*
+//! has hashes of this member's counts, from which the peer finds and requests the rows that it
+//! lacks.
 
 use crate::context::Context;
 use crate::denials::DenialLog;
@@ -88,8 +89,8 @@ impl Replication {
         }
         let snapshot = &mut self.streams[link_id].snapshot;
         plan.snapshot_rows =
-            snapshot.fill(&cx.cells, link.tx().next_seq, |shelf, origin, id, count| {
-                plan.row(shelf, origin, id, count)
+            snapshot.fill(&cx.cells, link.tx().next_seq, |group, origin, id, count| {
+                plan.row(group, origin, id, count)
             });
         if plan.snapshot_rows == 0 {
             // Nothing was left to send, so no ack may come to complete it.
@@ -213,11 +214,11 @@ impl Replication {
                 plan.superseded.push((pos, Some(id)));
                 continue;
             }
-            let Some(shelf) = cx.cells.shelf_of(id) else {
+            let Some(group) = cx.cells.group_of(id) else {
                 continue;
             };
             // A row that was held back under load names its origin, to tell the peer so.
-            if !plan.row(shelf, deferred.origin_of(id), id, cell.emitted) {
+            if !plan.row(group, deferred.origin_of(id), id, cell.emitted) {
                 return pos;
             }
         }
@@ -230,9 +231,9 @@ impl Replication {
         while let Some((id, origin)) = stream.relay.front().copied() {
             let count = cx.cells.count_of(id, origin);
             if count > 0
-                && let Some(shelf) = cx.cells.shelf_of(id)
+                && let Some(group) = cx.cells.group_of(id)
             {
-                if !plan.row(shelf, Some(origin), id, count) {
+                if !plan.row(group, Some(origin), id, count) {
                     return;
                 }
                 plan.relayed += 1;

@@ -16,8 +16,8 @@ use std::collections::VecDeque;
 use crate::store::Cells;
 use crate::store::origins::{NO_ORIGIN, OriginIdx};
 
-/// Rows read ahead and sorted, so that rows of one shelf (limiter and epoch) and origin share a
-/// section of a frame, and its header.
+/// Rows read ahead and sorted, so that rows of one epoch group (limiter and epoch) and origin share
+/// a section of a frame, and its header.
 const BATCH_ROWS: usize = 2_048;
 
 /// One count: a cell id and an origin, [`NO_ORIGIN`] for this member.
@@ -47,14 +47,14 @@ impl Transfer {
         while batch.len() < BATCH_ROWS && self.next_id < cells.id_limit() {
             let id = self.next_id;
             self.next_id += 1;
-            // A free id has no shelf.
-            let Some(shelf) = cells.shelf_of(id) else {
+            // A free id has no epoch group.
+            let Some(group) = cells.group_of(id) else {
                 continue;
             };
             cells.counts_of(id, &mut counts);
             let origins = counts.iter().map(|(origin, _)| *origin).chain([NO_ORIGIN]);
             let origins = origins.filter(|origin| self.skipped.binary_search(origin).is_err());
-            batch.extend(origins.map(|origin| (shelf, origin, id)));
+            batch.extend(origins.map(|origin| (group, origin, id)));
         }
         self.scanned = self.next_id >= cells.id_limit();
         batch.sort_unstable();
@@ -123,8 +123,8 @@ impl SnapshotSender {
         }
     }
 
-    /// Offers (shelf, origin, cell, count) to `add` until it refuses one. The accepted rows travel
-    /// in frame `seq`; returns their number.
+    /// Offers (epoch group, origin, cell, count) to `add` until it refuses one. The accepted rows
+    /// travel in frame `seq`; returns their number.
     pub(crate) fn fill(
         &mut self,
         cells: &Cells,
@@ -147,9 +147,9 @@ impl SnapshotSender {
             // one.
             let count = cells.announced(id, remote);
             if count > 0
-                && let Some(shelf) = cells.shelf_of(id)
+                && let Some(group) = cells.group_of(id)
             {
-                if !add(shelf, remote, id, count) {
+                if !add(group, remote, id, count) {
                     break;
                 }
                 sent.push((id, origin));

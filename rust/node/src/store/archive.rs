@@ -16,13 +16,14 @@
 //!
 //! Epochs that count for ten minutes or less are never compacted, since they soon expire anyway.
 //!
-//! The store has a *cell* for each key's counts in one *epoch* (time bucket), and a *shelf* for the
-//! cells of one limiter and epoch. A token bucket's epochs are called *slots*. An *incarnation* is
-//! the number of one run, and a *dated* one sorts by its start time, which makes ranges possible.
+//! The store has a *cell* for each key's counts in one *epoch* (time bucket), and an *epoch group*
+//! for the cells of one limiter and epoch. A token bucket's epochs are called *intervals*. An
+//! *incarnation* is the number of one run, and a *dated* one sorts by its start time, which makes
+//! ranges possible.
 //!
 //! A cell has this member's count (`own`), and a linked list (*chain*) of *chunks* with two remote
-//! counts each. A shelf has a *digest* (row count and hash) of each remote origin's counts, with
-//! the origin's role.
+//! counts each. An epoch group has a *digest* (row count and hash) of each remote origin's counts,
+//! with the origin's role.
 //!
 //! Using the larger count can undercount by at most the archive, until the window ends. That
 //! happens if both sides of a partition compact after dropping each other from discovery, or if a
@@ -34,11 +35,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use gabion_wire::{Origin, Retirement, origin_weight};
 
 use super::origins::{ARCHIVE_NODE, OriginIdx, is_archive};
-use super::{CHAIN_END, CHAIN_MASK, Cells, Shelf, free_chain};
+use super::{CHAIN_END, CHAIN_MASK, Cells, EpochGroup, free_chain};
 use crate::incarnation::{DATED, Ranges};
+use crate::interval::{Interval, combine};
 use crate::limits::MS;
 use crate::retirement::Subject;
-use crate::slot::{Slot, combine};
 
 /// Epochs that end sooner than this after a retirement are left to expire. Part of the protocol.
 const MIN_REMAINING_MS: u64 = 600_000;
@@ -48,7 +49,7 @@ const MIN_REMAINING_MS: u64 = 600_000;
 pub(super) struct Span {
     start_ms: u64,
     end_ms: u64,
-    is_slot: bool,
+    is_interval: bool,
 }
 
 impl Span {
@@ -66,11 +67,11 @@ impl Span {
     /// its time and had over ten minutes left, provided that they end before it expires.
     /// spec: rep-19
     fn is_under(self, retirement: &Retirement) -> bool {
-        !self.is_slot && self.outlasts(retirement.at_ms) && self.end_ms <= retirement.until_ms
+        !self.is_interval && self.outlasts(retirement.at_ms) && self.end_ms <= retirement.until_ms
     }
 }
 
-/// How an origin's counts enter the totals of a shelf.
+/// How an origin's counts enter the totals of an epoch group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Role {
     /// Not retired, so its counts are simply added.
@@ -98,7 +99,8 @@ impl Role {
 /// The counts of one key, combined by [`Role`].
 #[derive(Default)]
 struct Sums {
-    /// Tells `combine` how to add: a window's counts are summed, while a slot's also encode a time.
+    /// Tells `combine` how to add: a window's counts are summed, while an interval's also encode a
+    /// time.
     epoch: u64,
     active: u64,
     retiring: u64,
@@ -170,7 +172,7 @@ impl Retired {
         }
     }
 
-    /// The hash of a shelf's retired origins, and this member's role on it.
+    /// The hash of an epoch group's retired origins, and this member's role on it.
     pub(super) fn summary(&self, span: Span) -> (u64, Role) {
         if !span.is_long() {
             return (0, Role::Active);
@@ -218,28 +220,28 @@ fn hash_of(origins: impl IntoIterator<Item = Origin>) -> u64 {
 
 impl Cells {
     pub(super) fn span_ms(&self, limiter: u16, epoch: u64) -> Span {
-        let slot = Slot::of(epoch);
+        let interval = Interval::of(epoch);
         let start_ns = epoch.saturating_mul(self.limiters[usize::from(limiter)].epoch_ns);
         let (end_ns, _) = self.deadlines_ns(limiter, epoch);
         Span {
-            start_ms: slot.map_or(start_ns, |slot| slot.start_ns) / MS,
+            start_ms: interval.map_or(start_ns, |interval| interval.start_ns) / MS,
             end_ms: end_ns / MS,
-            is_slot: slot.is_some(),
+            is_interval: interval.is_some(),
         }
     }
 
-    pub(super) fn role_on(&self, shelf: &Shelf, origin: OriginIdx) -> Role {
-        let span = self.span_ms(shelf.limiter, shelf.epoch);
+    pub(super) fn role_on(&self, group: &EpochGroup, origin: OriginIdx) -> Role {
+        let span = self.span_ms(group.limiter, group.epoch);
         self.origins
             .name(origin)
             .map_or(Role::Active, |name| self.retired.role(name, span))
     }
 
     /// Whether to accept an origin's counts. False for an archive of a different retired set.
-    pub(crate) fn accepts(&self, shelf: u32, origin: Origin) -> bool {
+    pub(crate) fn accepts(&self, group: u32, origin: Origin) -> bool {
         !is_archive(origin)
             || self
-                .shelf(shelf)
+                .group(group)
                 .is_some_and(|s| s.archive == origin.incarnation)
     }
 
@@ -253,15 +255,15 @@ impl Cells {
     }
 
     /// Calls `f` with the role and value of each count of a cell, this member's included.
-    fn each_role(&self, shelf: &Shelf, id: u32, mut f: impl FnMut(Role, u32)) {
+    fn each_role(&self, group: &EpochGroup, id: u32, mut f: impl FnMut(Role, u32)) {
         if let own @ 1.. = self.cell(id).own {
-            f(shelf.own_role, own);
+            f(group.own_role, own);
         }
         self.each_origin(id, &mut |origin, count| {
             // Without an overlap, even the archive can be added like an active origin, which saves
             // a lookup for each count.
-            let sum = if shelf.overlaps_archive() {
-                shelf.origin(origin)
+            let sum = if group.overlaps_archive() {
+                group.origin(origin)
             } else {
                 None
             };
@@ -271,11 +273,11 @@ impl Cells {
 
     /// Calls `f` with the counts of a cell, such that no hit is in two of them.
     pub(crate) fn each_value(&self, id: u32, mut f: impl FnMut(u32)) {
-        let Some(shelf) = self.shelf(self.cell(id).shelf) else {
+        let Some(group) = self.group(self.cell(id).group) else {
             return;
         };
-        let mut sums = Sums::new(shelf.epoch);
-        self.each_role(shelf, id, |role, count| match role {
+        let mut sums = Sums::new(group.epoch);
+        self.each_role(group, id, |role, count| match role {
             Role::Active => f(count),
             _ => sums.add(role, count),
         });
@@ -286,11 +288,11 @@ impl Cells {
 
     /// [`Cells::remote_total`] in a window where counts overlap the archive: the key's total, with
     /// each hit counted once, less this member's own count.
-    pub(super) fn compacted_total(&self, shelf: &Shelf, id: u32) -> u64 {
-        let mut sums = Sums::new(shelf.epoch);
+    pub(super) fn compacted_total(&self, group: &EpochGroup, id: u32) -> u64 {
+        let mut sums = Sums::new(group.epoch);
         let own = u64::from(self.cell(id).own);
-        self.each_role(shelf, id, |role, count| sums.add(role, count));
-        if shelf.own_role == Role::Retired && own == 0 {
+        self.each_role(group, id, |role, count| sums.add(role, count));
+        if group.own_role == Role::Retired && own == 0 {
             // The counter table, which decides requests, adds this total to its local hits. It may
             // hold hits that are in the archive but have not reached this cell yet, and those would
             // count twice.
@@ -301,24 +303,24 @@ impl Cells {
 
     /// The origins that could be retired at `at_ms`, with a digest of their counts; and when the
     /// last of their windows ends. The caller watches the digests to see that the counts no longer
-    /// change. Slots are included only with `by_range`, which says that every member can apply
+    /// change. Intervals are included only with `by_range`, which says that every member can apply
     /// ranges.
     pub(crate) fn compactable(&self, at_ms: u64, by_range: bool) -> (BTreeMap<Origin, u64>, u64) {
         let mut digests = BTreeMap::new();
         let mut until_ms = 0;
-        for shelf in self.shelves.iter().flatten() {
-            let span = self.span_ms(shelf.limiter, shelf.epoch);
+        for group in self.groups.iter().flatten() {
+            let span = self.span_ms(group.limiter, group.epoch);
             if !span.outlasts(at_ms) {
                 continue;
             }
-            let active = shelf
+            let active = group
                 .origins
                 .iter()
                 .filter(|sum| sum.role == Role::Active && sum.rows > 0);
             let named = active.filter_map(|sum| Some((self.origins.name(sum.origin)?, sum.sum)));
             for (name, hash) in named {
-                if !span.is_slot {
-                    until_ms = until_ms.max(self.needed_until_ns(shelf.limiter, shelf.epoch) / MS);
+                if !span.is_interval {
+                    until_ms = until_ms.max(self.needed_until_ns(group.limiter, group.epoch) / MS);
                 } else if !(by_range && DATED.contains(&name.incarnation)) {
                     continue;
                 }
@@ -336,42 +338,42 @@ impl Cells {
         self.retired.set_me(me);
         // A summary scans all retirements, and the epochs of many limiters have the same span.
         let mut summaries = BTreeMap::new();
-        for ((limiter, epoch), shelf_id) in self.by_epoch.clone() {
+        for ((limiter, epoch), group_id) in self.by_epoch.clone() {
             let span = self.span_ms(limiter, epoch);
             let (hash, own_role) = *summaries
                 .entry(span)
                 .or_insert_with(|| self.retired.summary(span));
-            self.compact_shelf(shelf_id, span, hash, own_role);
+            self.compact_group(group_id, span, hash, own_role);
         }
     }
 
-    /// Drops an expired retirement. No shelf is rewritten, since the epochs that it covered have
-    /// ended.
+    /// Drops an expired retirement. No epoch group is rewritten, since the epochs that it covered
+    /// have ended.
     pub(crate) fn forget_retirement(&mut self, expired: &Retirement, me: Origin) {
         self.retired.entries.remove(expired);
         self.retired.set_me(me);
     }
 
-    /// Rewrites a shelf for the set of retired origins that `hash` identifies. `new_role` is this
-    /// member's role under that set.
+    /// Rewrites an epoch group for the set of retired origins that `hash` identifies. `new_role` is
+    /// this member's role under that set.
     ///
     /// The first pass removes the digests of the retired origins and of the previous archive. The
     /// second replaces their counts in each cell by one count of the new archive.
-    fn compact_shelf(&mut self, shelf_id: u32, span: Span, hash: u64, new_role: Role) {
-        let Some(shelf) = self.shelves[shelf_id as usize]
+    fn compact_group(&mut self, group_id: u32, span: Span, hash: u64, new_role: Role) {
+        let Some(group) = self.groups[group_id as usize]
             .as_deref_mut()
             .filter(|s| s.archive != hash)
         else {
             return;
         };
-        let own_role = shelf.own_role.during_compaction(new_role == Role::Retired);
+        let own_role = group.own_role.during_compaction(new_role == Role::Retired);
         if own_role == Role::Retiring {
-            shelf.own_role = Role::Retired;
+            group.own_role = Role::Retired;
         }
-        shelf.archive = hash;
-        shelf.has_late_counts = false;
+        group.archive = hash;
+        group.has_late_counts = false;
         let mut roles = BTreeMap::new();
-        shelf.origins.retain(|sum| {
+        group.origins.retain(|sum| {
             let name = self.origins.name(sum.origin);
             let is_retired =
                 name.is_some_and(|name| self.retired.role(name, span) == Role::Retired);
@@ -383,7 +385,7 @@ impl Cells {
             }
             role == Role::Active
         });
-        // The shelf has no counts to move.
+        // The epoch group has no counts to move.
         if roles.is_empty() && own_role == Role::Active {
             return;
         }
@@ -396,9 +398,9 @@ impl Cells {
         for origin in roles.keys() {
             self.origins.release(*origin);
         }
-        let epoch = shelf.epoch;
+        let epoch = group.epoch;
         let mut kept = Vec::new();
-        let mut ids = shelf.index.ids_from(0).collect::<Vec<_>>();
+        let mut ids = group.index.ids_from(0).collect::<Vec<_>>();
         ids.sort_unstable();
         for id in ids {
             let mut sums = Sums::new(epoch);
@@ -409,19 +411,19 @@ impl Cells {
                 None => kept.push((origin, count)),
             });
             if let count @ 1.. = u32::try_from(sums.archived()).unwrap_or(u32::MAX) {
-                self.replace_chain(shelf_id, id, &kept);
+                self.replace_chain(group_id, id, &kept);
                 // An odd number of counts leaves a place in the last chunk. Otherwise a new chunk
                 // is needed, and a full pool would evict a cell that has not been rewritten yet.
                 let has_room = kept.len() % 2 == 1 || !self.chunks.is_full();
                 let is_stored = match archive {
                     Some(archive) if has_room => {
-                        self.raise_remote(shelf_id, id, archive, count).is_ok()
+                        self.raise_remote(group_id, id, archive, count).is_ok()
                     }
                     _ => false,
                 };
                 if !is_stored {
                     self.evicted += 1;
-                    self.note_loss_on(shelf_id);
+                    self.note_loss_on(group_id);
                 }
             }
         }
@@ -433,15 +435,15 @@ impl Cells {
     pub(crate) fn disown(&mut self, old: Origin, new: Origin) -> u64 {
         self.retired.set_me(new);
         let mut lost = 0;
-        for shelf_id in Vec::from_iter(self.by_epoch.values().copied()) {
-            let Some(shelf) = self.shelves[shelf_id as usize].as_deref_mut() else {
+        for group_id in Vec::from_iter(self.by_epoch.values().copied()) {
+            let Some(group) = self.groups[group_id as usize].as_deref_mut() else {
                 continue;
             };
-            self.counts -= u64::from(std::mem::take(&mut shelf.own_rows));
-            shelf.own_sum = 0;
-            shelf.own_role = Role::Active;
+            self.counts -= u64::from(std::mem::take(&mut group.own_rows));
+            group.own_sum = 0;
+            group.own_role = Role::Active;
             let mut counts = Vec::new();
-            for id in shelf.index.ids_from(0) {
+            for id in group.index.ids_from(0) {
                 if let Some(cell) = self.cells.get_mut(id).filter(|cell| cell.own > 0) {
                     counts.push((id, cell.own));
                     cell.own = 0;
@@ -449,10 +451,10 @@ impl Cells {
                 }
             }
             for (id, count) in counts {
-                let is_stored = match self.intern_on(shelf_id, old) {
+                let is_stored = match self.intern_on(group_id, old) {
                     // An earlier count may have evicted this cell.
-                    Some(origin) if self.shelf_of(id) == Some(shelf_id) => {
-                        self.raise_remote(shelf_id, id, origin, count).is_ok()
+                    Some(origin) if self.group_of(id) == Some(group_id) => {
+                        self.raise_remote(group_id, id, origin, count).is_ok()
                     }
                     _ => false,
                 };
@@ -465,9 +467,9 @@ impl Cells {
     }
 
     /// Replaces a cell's remote counts with `kept`. Digests are not updated.
-    fn replace_chain(&mut self, shelf_id: u32, id: u32, kept: &[(OriginIdx, u32)]) {
-        let (Some(cell), Some(shelf)) =
-            (self.cells.get_mut(id), &mut self.shelves[shelf_id as usize])
+    fn replace_chain(&mut self, group_id: u32, id: u32, kept: &[(OriginIdx, u32)]) {
+        let (Some(cell), Some(group)) =
+            (self.cells.get_mut(id), &mut self.groups[group_id as usize])
         else {
             return;
         };
@@ -478,16 +480,16 @@ impl Cells {
                 next,
                 ..Default::default()
             };
-            for (slot, &(origin, count)) in pair.iter().enumerate() {
-                chunk.origin[slot] = origin;
-                chunk.count[slot] = count;
+            for (offset, &(origin, count)) in pair.iter().enumerate() {
+                chunk.origin[offset] = origin;
+                chunk.count[offset] = count;
             }
             next = self.chunks.insert(chunk).unwrap_or(next);
             freed -= 1;
         }
         // Replaces the chunk id in the low bits, and keeps the flags above it.
         cell.chain = (cell.chain & !CHAIN_MASK) | next;
-        shelf.chunk_count -= freed;
-        self.chunk_usage.subtract(shelf.limiter, freed);
+        group.chunk_count -= freed;
+        self.chunk_usage.subtract(group.limiter, freed);
     }
 }

@@ -1,8 +1,8 @@
 //! Digests by key partition, and operations on the counts of all origins at once.
 //!
-//! Repair finds the rows that differ between two members by splitting a shelf (the cells of one
-//! limiter and epoch) into 2^`bits` partitions of keys, and comparing a sum of row hashes for each
-//! partition. Only the partitions that differ are sent. spec: rep-7
+//! Repair finds the rows that differ between two members by splitting an epoch group (the cells of
+//! one limiter and epoch) into 2^`bits` partitions of keys, and comparing a sum of row hashes for
+//! each partition. Only the partitions that differ are sent. spec: rep-7
 //!
 //! When each member sends directly to every peer, those sums cover one origin (one run of a
 //! member); an origin of `None` is this member. With forwarding they cover all origins, and are
@@ -29,27 +29,27 @@ struct Change {
 }
 
 impl Cells {
-    /// An origin's digest on a shelf, if the shelf has one.
-    pub(crate) fn held_sum(&mut self, shelf: u32, origin: OriginIdx) -> Option<&mut OriginSum> {
-        self.shelf_mut(shelf)?.origin_mut(origin)
+    /// An origin's digest in an epoch group, if the epoch group has one.
+    pub(crate) fn held_sum(&mut self, group: u32, origin: OriginIdx) -> Option<&mut OriginSum> {
+        self.group_mut(group)?.origin_mut(origin)
     }
 
-    /// When this member may next fetch its own counts on a shelf from a peer.
-    pub(crate) fn own_backoff(&mut self, shelf: u32) -> Option<&mut Backoff> {
-        Some(&mut self.shelf_mut(shelf)?.own_backoff)
+    /// When this member may next fetch its own counts in an epoch group from a peer.
+    pub(crate) fn own_backoff(&mut self, group: u32) -> Option<&mut Backoff> {
+        Some(&mut self.group_mut(group)?.own_backoff)
     }
 
     /// Sums of the partitions `first..first + n` of a split into 2^`bits`. spec: rep-7
     pub(crate) fn partition_sums(
         &self,
-        shelf: u32,
+        group: u32,
         origin: Option<OriginIdx>,
         bits: u8,
         first: u32,
         n: usize,
     ) -> Vec<u64> {
         let mut sums = vec![0u64; n];
-        let Some(s) = self.shelf(shelf) else {
+        let Some(s) = self.group(group) else {
             return sums;
         };
         s.index.visit(bits, first as usize, n, &mut |id| {
@@ -70,12 +70,12 @@ impl Cells {
     /// Ids in one partition that hold a count of `origin`.
     pub(crate) fn partition_ids(
         &self,
-        shelf: u32,
+        group: u32,
         origin: Option<OriginIdx>,
         bits: u8,
         partition: u32,
     ) -> Vec<u32> {
-        let mut ids = self.whole_ids(shelf, bits, partition);
+        let mut ids = self.whole_ids(group, bits, partition);
         ids.retain(|id| self.announced(*id, origin) > 0);
         ids
     }
@@ -94,7 +94,7 @@ impl Cells {
     /// The store is full. Existing counts were raised, but some new ones were not added.
     pub(crate) fn raise_many(
         &mut self,
-        shelf: u32,
+        group: u32,
         id: u32,
         counts: &mut Vec<(OriginIdx, u32)>,
     ) -> Result<(), Refused> {
@@ -115,15 +115,18 @@ impl Cells {
             let Some(chunk) = self.chunks.get_mut(next) else {
                 break;
             };
-            for slot in 0..2 {
-                let origin = chunk.origin[slot];
+            for offset in 0..2 {
+                let origin = chunk.origin[offset];
                 if origin == NO_ORIGIN {
-                    gap.get_or_insert(Gap { chunk: next, slot });
+                    gap.get_or_insert(Gap {
+                        chunk: next,
+                        offset,
+                    });
                 } else if let Ok(i) = changes.binary_search_by_key(&origin, |change| change.origin)
                 {
                     found += 1;
-                    changes[i].old = chunk.count[slot];
-                    chunk.count[slot] = chunk.count[slot].max(changes[i].new);
+                    changes[i].old = chunk.count[offset];
+                    chunk.count[offset] = chunk.count[offset].max(changes[i].new);
                 }
             }
             next = chunk.next;
@@ -135,28 +138,28 @@ impl Cells {
                 continue;
             }
             if old == 0 {
-                let free_slot = gap.take();
-                if let Err(why) = self.add_origin(shelf, id, free_slot, origin, new) {
+                let free_gap = gap.take();
+                if let Err(why) = self.add_origin(group, id, free_gap, origin, new) {
                     refused = Some(why);
                     continue;
                 }
-                if free_slot.is_none() {
+                if free_gap.is_none() {
                     // The new chunk heads the chain, and is half empty.
                     let chunk = self.cell(id).chain & CHAIN_MASK;
-                    gap = Some(Gap { chunk, slot: 1 });
+                    gap = Some(Gap { chunk, offset: 1 });
                 }
             }
             // Updates the origin's digest.
-            self.account(shelf, origin, cell.key(), old, new);
+            self.account(group, origin, cell.key(), old, new);
             counts.push((origin, new - old));
         }
         refused.map_or(Ok(()), Err)
     }
 
-    /// A shelf's whole digest: the row count and sum over all origins, including this member
+    /// An epoch group's whole digest: the row count and sum over all origins, including this member
     /// (`me`).
-    pub(crate) fn whole_of(&self, shelf: u32, me: Origin) -> (u32, u64) {
-        let Some(s) = self.shelf(shelf) else {
+    pub(crate) fn whole_of(&self, group: u32, me: Origin) -> (u32, u64) {
+        let Some(s) = self.group(group) else {
             return (0, 0);
         };
         let mut rows = s.own_rows;
@@ -173,14 +176,14 @@ impl Cells {
     /// [`Cells::whole_of`] by partition: `first..first + n` of 2^`bits`.
     pub(crate) fn whole_sums(
         &self,
-        shelf: u32,
+        group: u32,
         me: Origin,
         bits: u8,
         first: u32,
         n: usize,
     ) -> Vec<u64> {
         let mut sums = vec![0u64; n];
-        let Some(s) = self.shelf(shelf) else {
+        let Some(s) = self.group(group) else {
             return sums;
         };
         // A weight is a SipHash, so it is computed once per origin rather than once per count.
@@ -210,9 +213,9 @@ impl Cells {
     }
 
     /// The ids of all cells in one partition.
-    pub(crate) fn whole_ids(&self, shelf: u32, bits: u8, partition: u32) -> Vec<u32> {
+    pub(crate) fn whole_ids(&self, group: u32, bits: u8, partition: u32) -> Vec<u32> {
         let mut ids = Vec::new();
-        if let Some(s) = self.shelf(shelf) {
+        if let Some(s) = self.group(group) {
             s.index.visit(bits, partition as usize, 1, &mut |id| {
                 if partition_of(self.cell(id).key(), bits) == partition {
                     ids.push(id);
@@ -253,7 +256,7 @@ mod tests {
         let mut each = Cells::new(&t, &[LIMITER]);
         for cells in [&mut many, &mut each] {
             (1..60).for_each(|n| assert!(cells.origins.intern(name(n)).is_some()));
-            cells.shelf_or_new(0, 1).unwrap();
+            cells.group_or_new(0, 1).unwrap();
         }
         let mut x = 5u64;
         let mut draw = |n: u64| {
@@ -309,25 +312,25 @@ mod tests {
             (x >> 33) % n
         };
         for step in 0..30_000 {
-            let shelf = cells.shelf_or_new((step / 10_000) as u16, draw(2)).unwrap();
+            let group = cells.group_or_new((step / 10_000) as u16, draw(2)).unwrap();
             let hash = draw(1_500).wrapping_mul(0x9e37_79b9_7f4a_7c15);
             let count = draw(90) as u32 + 1;
-            if let Ok(id) = cells.find_or_insert(shelf, Key::new(hash >> 16, hash), None, count) {
+            if let Ok(id) = cells.find_or_insert(group, Key::new(hash >> 16, hash), None, count) {
                 cells.raise_own(id, count);
-                cells.publish(shelf, id, step);
-                let _ = cells.raise_remote(shelf, id, draw(8) as u16, count);
+                cells.publish(group, id, step);
+                let _ = cells.raise_remote(group, id, draw(8) as u16, count);
             }
         }
         assert!(cells.take_evicted() > 5_000);
         let me = name(99);
         let mut found = 0;
-        for shelf in 0..6 {
+        for group in 0..6 {
             assert_eq!(
-                cells.whole_sums(shelf, me, 0, 0, 1),
-                [cells.whole_of(shelf, me).1]
+                cells.whole_sums(group, me, 0, 0, 1),
+                [cells.whole_of(group, me).1]
             );
-            for id in cells.whole_ids(shelf, 0, 0) {
-                assert_eq!(cells.find(shelf, cells.cell(id).key()), Some(id));
+            for id in cells.whole_ids(group, 0, 0) {
+                assert_eq!(cells.find(group, cells.cell(id).key()), Some(id));
                 found += 1;
             }
         }
@@ -344,12 +347,12 @@ mod tests {
         let whole = |origin: u64| {
             let mut cells = Cells::new(&t, &[LIMITER]);
             let idx = cells.origins.intern(name(origin)).unwrap();
-            let shelf = cells.shelf_or_new(0, 1).unwrap();
+            let group = cells.group_or_new(0, 1).unwrap();
             let id = cells
-                .find_or_insert(shelf, Key::new(1, 2), None, 1)
+                .find_or_insert(group, Key::new(1, 2), None, 1)
                 .unwrap();
-            cells.raise_many(shelf, id, &mut vec![(idx, 4)]).unwrap();
-            cells.whole_of(shelf, name(9))
+            cells.raise_many(group, id, &mut vec![(idx, 4)]).unwrap();
+            cells.whole_of(group, name(9))
         };
         assert_eq!(whole(3), whole(3));
         assert_ne!(whole(3), whole(4));

@@ -6,7 +6,8 @@
 //!
 //! Space is taken in this order:
 //!
-//! 1. From shelves (the cells of one limiter and epoch) that have expired but are not freed yet.
+//! 1. From epoch groups (the cells of one limiter and epoch) that have expired but are not freed
+//!    yet.
 //! 2. From epochs that no longer count, and are only kept for a while longer (their grace period).
 //! 3. From the *donor*, the rule that [`Usage`] names. Among rules of equal priority that is the
 //!    largest, so a flood of keys under one rule never stops a smaller rule's replication. The
@@ -22,15 +23,15 @@
 //!
 //! Eviction can cause an undercount, but never a double count.
 //!
-//! Each shelf has a running *digest* (hash) of each origin's counts. Members compare those, and
-//! *repair* a shelf by fetching the counts that differ. A shelf is `lossy` once it has refused or
-//! evicted a count.
+//! Each epoch group has a running *digest* (hash) of each origin's counts. Members compare those,
+//! and *repair* an epoch group by fetching the counts that differ. An epoch group is `lossy` once
+//! it has refused or evicted a count.
 // defines: rep-13
 
 use gabion_admit::period::{FEW_HITS, Priority};
 
 use super::usage::Usage;
-use super::{CHAIN_END, CHAIN_MASK, Cells, Refused, Shelf};
+use super::{CHAIN_END, CHAIN_MASK, Cells, EpochGroup, Refused};
 use crate::node::exports::LOSS_MARK;
 use crate::store::origins::OriginIdx;
 
@@ -52,7 +53,7 @@ pub(super) enum Resource {
 /// A count that needs a new cell or chunk.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Claim {
-    pub(super) shelf: u32,
+    pub(super) group: u32,
     /// The cell that the count belongs to, if it exists; it is never the victim.
     pub(super) cell: Option<u32>,
     /// `None` for this member's own count.
@@ -60,7 +61,7 @@ pub(super) struct Claim {
     pub(super) count: u32,
 }
 
-impl Shelf {
+impl EpochGroup {
     fn records(&self, resource: Resource) -> u32 {
         match resource {
             Resource::Cell => self.cell_count,
@@ -70,9 +71,10 @@ impl Shelf {
 }
 
 impl Cells {
-    /// Whether repairing a shelf is pointless: it has dropped counts and would drop them again.
-    pub(crate) fn is_saturated(&self, shelf: u32) -> bool {
-        self.shelf(shelf).is_some_and(|s| {
+    /// Whether repairing an epoch group is pointless: it has dropped counts and would drop them
+    /// again.
+    pub(crate) fn is_saturated(&self, group: u32) -> bool {
+        self.group(group).is_some_and(|s| {
             // A rule can grow if the pool has space, or if another rule would be the donor.
             let can_take = |usage: &Usage| !s.has_spared && usage.is_small(s.limiter);
             let cells = self.cells.has_headroom() || can_take(&self.cell_usage);
@@ -100,8 +102,8 @@ impl Cells {
         claim: Claim,
     ) -> Result<(), Refused> {
         while self.is_full(resource) {
-            let shelf = self.shelf(claim.shelf).ok_or(Refused::Shelves)?;
-            let Shelf { limiter, epoch, .. } = *shelf;
+            let group = self.group(claim.group).ok_or(Refused::EpochGroups)?;
+            let EpochGroup { limiter, epoch, .. } = *group;
             let is_donor = self.usage(resource).donor_for(limiter) == limiter;
             if !self.dropped.is_empty() {
                 self.reclaim(1);
@@ -110,17 +112,17 @@ impl Cells {
                 // lowest priority. It must displace nothing, so the period is no longer repaired.
                 self.give_up(limiter, epoch);
                 return Err(Refused::Full);
-            } else if !self.drop_ended_shelf(limiter, epoch, is_donor) {
+            } else if !self.drop_ended_group(limiter, epoch, is_donor) {
                 let victim = self.choose_victim(resource, claim);
-                // Either the victim's shelf or the new count's shelf loses a count, which is
-                // recorded for the reported bound on over-admission. A refusal then returns at the
-                // `?`.
+                // Either the victim's epoch group or the new count's epoch group loses a count,
+                // which is recorded for the reported bound on over-admission. A refusal then
+                // returns at the `?`.
                 if victim.is_err()
-                    && let Some(shelf) = self.shelf_mut(claim.shelf)
+                    && let Some(group) = self.group_mut(claim.group)
                 {
-                    shelf.lossy = true;
+                    group.lossy = true;
                 }
-                let loser = victim.map_or(claim.shelf, |id| self.cell(id).shelf);
+                let loser = victim.map_or(claim.group, |id| self.cell(id).group);
                 self.note_loss_on(loser);
                 self.evict(victim?);
             }
@@ -146,7 +148,7 @@ impl Cells {
     fn choose_victim(&mut self, resource: Resource, claim: Claim) -> Result<u32, Refused> {
         // Steps of 2^64 over the golden ratio spread the samples evenly without randomness.
         self.sample_seed = self.sample_seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let rule = self.shelf(claim.shelf).ok_or(Refused::Shelves)?.limiter;
+        let rule = self.group(claim.group).ok_or(Refused::EpochGroups)?.limiter;
         let usage = self.usage(resource);
         let mut donor = usage.donor_for(rule);
         let priority = usage.priority(rule);
@@ -160,21 +162,22 @@ impl Cells {
         {
             donor = rule;
             victim = own;
-            if let Some(shelf) = self.shelf_mut(claim.shelf) {
-                shelf.has_spared = true;
+            if let Some(group) = self.group_mut(claim.group) {
+                group.has_spared = true;
             }
         }
-        let shelf = self.shelf(claim.shelf).ok_or(Refused::Shelves)?;
+        let group = self.group(claim.group).ok_or(Refused::EpochGroups)?;
         let total = u64::from(claim.count) + claim.cell.map_or(0, |id| self.worth(id));
-        let limit = self.limiters[usize::from(shelf.limiter)].limit;
+        let limit = self.limiters[usize::from(group.limiter)].limit;
         // A token bucket's count also encodes a time, so its hits must be decoded.
-        let hits = crate::slot::hits_between(shelf.epoch, 0, total.try_into().unwrap_or(u32::MAX));
+        let hits =
+            crate::interval::hits_between(group.epoch, 0, total.try_into().unwrap_or(u32::MAX));
         // With tiers, `limit` is only the smallest limit, so it says nothing about a quota's key.
         let is_near_limit = !priority.is_quota() && 2 * u64::from(hits) >= u64::from(limit);
         if donor != rule || is_near_limit {
             return Ok(victim);
         }
-        let held = claim.origin.and_then(|origin| shelf.origin(origin));
+        let held = claim.origin.and_then(|origin| group.origin(origin));
         // `share` is half of the store's cells by default.
         let floods = held.is_some_and(|sum| sum.rows >= self.share);
         match total.cmp(&self.worth(victim)) {
@@ -196,22 +199,22 @@ impl Cells {
     /// Whether the whole cluster has hardly used a cell's key in its epoch.
     fn has_few_hits(&self, id: u32) -> bool {
         let total = u32::try_from(self.worth(id)).unwrap_or(u32::MAX);
-        self.shelf(self.cell(id).shelf).is_some_and(|shelf| {
-            u64::from(crate::slot::hits_between(shelf.epoch, 0, total)) <= FEW_HITS
+        self.group(self.cell(id).group).is_some_and(|group| {
+            u64::from(crate::interval::hits_between(group.epoch, 0, total)) <= FEW_HITS
         })
     }
 
-    /// One of a rule's shelves, chosen in proportion to how much of `resource` each holds.
-    fn sample_shelf(&self, rule: u16, resource: Resource) -> Option<&Shelf> {
+    /// One of a rule's epoch groups, chosen in proportion to how much of `resource` each holds.
+    fn sample_group(&self, rule: u16, resource: Resource) -> Option<&EpochGroup> {
         // The seed's upper half is a fraction: 0x4000_0000 skips 25 of 100 records.
         let mut skip = ((self.sample_seed >> 32) * u64::from(self.usage(resource).of(rule))) >> 32;
-        for shelf in self
-            .shelves_of(rule)
-            .filter_map(|(_, shelf_id)| self.shelf(shelf_id))
+        for group in self
+            .groups_of(rule)
+            .filter_map(|(_, group_id)| self.group(group_id))
         {
-            let records = u64::from(shelf.records(resource));
+            let records = u64::from(group.records(resource));
             if skip < records {
-                return Some(shelf);
+                return Some(group);
             }
             skip -= records;
         }
@@ -225,8 +228,8 @@ impl Cells {
 
     /// The least valuable of a sample of a rule's cells that hold `resource`, other than `spare`.
     fn lowest_of(&self, rule: u16, resource: Resource, spare: Option<u32>) -> Option<u32> {
-        let shelf = self.sample_shelf(rule, resource)?;
-        let ids = shelf.index.ids_from(self.sample_seed).take(SEARCH_CELLS);
+        let group = self.sample_group(rule, resource)?;
+        let ids = group.index.ids_from(self.sample_seed).take(SEARCH_CELLS);
         let sample = ids.filter(|id| Some(*id) != spare && self.holds(*id, resource));
         // Among equal totals, prefer to keep cells that wait in a queue (the flags above
         // `CHAIN_MASK`). Then keep cells with an own count, since the counter table, which decides
@@ -237,32 +240,32 @@ impl Cells {
         })
     }
 
-    /// Removes a cell from its shelf, from the shelf's digests and from the pools.
+    /// Removes a cell from its epoch group, from the epoch group's digests and from the pools.
     fn evict(&mut self, id: u32) {
         let cell = self.cell(id);
         let key = cell.key();
         let mut counts = Vec::new();
         self.counts_of(id, &mut counts);
-        let Some(Some(shelf)) = self.shelves.get_mut(cell.shelf as usize) else {
+        let Some(Some(group)) = self.groups.get_mut(cell.group as usize) else {
             return;
         };
-        shelf.lossy = true;
+        group.lossy = true;
         // `emitted` is the published part of the own count, which is what the digest covers.
-        shelf.own_sum = super::move_sum(shelf.own_sum, key, cell.emitted, 0);
-        shelf.own_rows -= u32::from(cell.emitted > 0);
+        group.own_sum = super::move_sum(group.own_sum, key, cell.emitted, 0);
+        group.own_rows -= u32::from(cell.emitted > 0);
         for &(origin, count) in &counts {
-            if let Some(sum) = shelf.origin_mut(origin) {
+            if let Some(sum) = group.origin_mut(origin) {
                 sum.sum = super::move_sum(sum.sum, key, count, 0);
                 sum.rows -= 1;
             }
         }
         let cells = &self.cells;
-        shelf.index.remove(key, &|id| cells.get(id).key());
+        group.index.remove(key, &|id| cells.get(id).key());
         let chunks = super::free_cell(&mut self.cells, &mut self.chunks, id);
-        shelf.cell_count -= 1;
-        shelf.chunk_count -= chunks;
-        self.cell_usage.subtract(shelf.limiter, 1);
-        self.chunk_usage.subtract(shelf.limiter, chunks);
+        group.cell_count -= 1;
+        group.chunk_count -= chunks;
+        self.cell_usage.subtract(group.limiter, 1);
+        self.chunk_usage.subtract(group.limiter, chunks);
         self.count -= 1;
         self.counts -= counts.len() as u64 + u64::from(cell.emitted > 0);
         self.evicted += 1;

@@ -1,9 +1,9 @@
-//! Drops shelves (the cells of one limiter and epoch) whose epoch is over, and frees their records
-//! in bounded batches, so that the end of a large epoch does not stall gossip. spec: time-5
+//! Drops epoch groups (the cells of one limiter and epoch) whose epoch is over, and frees their
+//! records in bounded batches, so that the end of a large epoch does not stall gossip. spec: time-5
 //!
 //! An *epoch* is one time bucket, and a *cell* holds one key's counts in it. The node calls
 //! `expire` periodically and `reclaim` until nothing is left. A full store also drops ended epochs
-//! early, through `drop_ended_shelf`.
+//! early, through `drop_ended_group`.
 //!
 //! An epoch has two deadlines: when it stops counting, and when it is dropped. The time between
 //! them is its *grace period*:
@@ -11,10 +11,10 @@
 //! - A sliding window's epoch stays for one more epoch, or at most a day.
 //! - A fixed window's epoch, called a *period*, stays until the next period ends. It is replicated
 //!   meanwhile, because usage exports read it.
-//! - A token bucket's time slot has no grace period.
+//! - A token bucket's interval has no grace period.
 //!
-//! Shelves are queued by deadline, so the cost depends on how many expire, not on the number of
-//! rules.
+//! Epoch groups are queued by deadline, so the cost depends on how many expire, not on the number
+//! of rules.
 //!
 //! A rule holds *quotas* if it lasts over a day or is a window whose keys have limits of their own.
 //! That gives it a higher priority in a full store. *Cluster time* is the clock on which the
@@ -23,16 +23,19 @@
 use gabion_admit::period::{DAY_NS, Periods};
 
 use super::Cells;
+use crate::interval::Interval;
 use crate::limits::{GRACE_EPOCHS, GRACE_MAX_NS};
-use crate::slot::Slot;
 
 impl Cells {
     /// The cluster times at which an epoch stops counting and at which its grace period ends. An
-    /// epoch counts for `live_epochs` epoch lengths from its start, and a slot for `Slot::LIVE`
-    /// slot widths.
+    /// epoch counts for `live_epochs` epoch lengths from its start, and an interval for
+    /// `Interval::LIVE` interval widths.
     pub(crate) fn deadlines_ns(&self, limiter: u16, epoch: u64) -> (u64, u64) {
-        if let Some(slot) = Slot::of(epoch) {
-            return (slot.after_ns(Slot::LIVE), slot.after_ns(Slot::LIVE));
+        if let Some(interval) = Interval::of(epoch) {
+            return (
+                interval.after_ns(Interval::LIVE),
+                interval.after_ns(Interval::LIVE),
+            );
         }
         let spec = &self.limiters[usize::from(limiter)];
         let end_epoch = epoch.saturating_add(u64::from(spec.live_epochs));
@@ -64,60 +67,60 @@ impl Cells {
         }
     }
 
-    /// Drops the shelves whose grace period is over at `cluster_ns`.
+    /// Drops the epoch groups whose grace period is over at `cluster_ns`.
     pub(crate) fn expire(&mut self, cluster_ns: u64) {
         self.expired_ns = cluster_ns;
-        while let Some(&(end_ns, shelf_id)) = self.live.first()
+        while let Some(&(end_ns, group_id)) = self.live.first()
             && end_ns <= cluster_ns
         {
             self.live.pop_first();
-            if let Some(shelf) = self.shelf(shelf_id) {
-                let (_, drop_ns) = self.deadlines_ns(shelf.limiter, shelf.epoch);
-                self.ended.insert((drop_ns, shelf_id));
+            if let Some(group) = self.group(group_id) {
+                let (_, drop_ns) = self.deadlines_ns(group.limiter, group.epoch);
+                self.ended.insert((drop_ns, group_id));
             }
         }
-        while let Some(&(drop_ns, shelf_id)) = self.ended.first()
+        while let Some(&(drop_ns, group_id)) = self.ended.first()
             && drop_ns <= cluster_ns
         {
-            self.drop_shelf(shelf_id);
+            self.drop_group(group_id);
         }
     }
 
-    /// After a clock step: drops the shelves whose epoch is too far ahead, and returns how
+    /// After a clock step: drops the epoch groups whose epoch is too far ahead, and returns how
     /// many cells they held. The others count as live until the next [`Cells::expire`].
     pub(crate) fn drop_future(&mut self, is_future: impl Fn(u16, u64) -> bool) -> u64 {
         let before = self.count;
         self.ended.clear();
-        for ((limiter, epoch), shelf_id) in self.by_epoch.clone() {
+        for ((limiter, epoch), group_id) in self.by_epoch.clone() {
             let (end_ns, _) = self.deadlines_ns(limiter, epoch);
-            self.live.insert((end_ns, shelf_id));
+            self.live.insert((end_ns, group_id));
             if is_future(limiter, epoch) {
-                self.drop_shelf(shelf_id);
+                self.drop_group(group_id);
             }
         }
         u64::from(before - self.count)
     }
 
-    /// Drops one shelf in its grace period, to make space for an epoch of `limiter`. False when
-    /// there is none. `is_donor` tells whether the space has to come from that rule itself.
-    pub(super) fn drop_ended_shelf(&mut self, limiter: u16, epoch: u64, is_donor: bool) -> bool {
+    /// Drops one epoch group in its grace period, to make space for an epoch of `limiter`. False
+    /// when there is none. `is_donor` tells whether the space has to come from that rule itself.
+    pub(super) fn drop_ended_group(&mut self, limiter: u16, epoch: u64, is_donor: bool) -> bool {
         let mut ended = self.ended.iter();
-        let found = ended.find_map(|&(_, shelf_id)| {
-            let shelf = self.shelf(shelf_id)?;
-            // The shelf that needs the space must stay.
-            let is_claimant = (shelf.limiter, shelf.epoch) == (limiter, epoch);
-            let is_own_cost = is_donor && shelf.limiter == limiter;
-            let may_go = !is_claimant && !self.keeps_previous(shelf.limiter, is_own_cost);
-            may_go.then_some((shelf_id, shelf))
+        let found = ended.find_map(|&(_, group_id)| {
+            let group = self.group(group_id)?;
+            // The epoch group that needs the space must stay.
+            let is_claimant = (group.limiter, group.epoch) == (limiter, epoch);
+            let is_own_cost = is_donor && group.limiter == limiter;
+            let may_go = !is_claimant && !self.keeps_previous(group.limiter, is_own_cost);
+            may_go.then_some((group_id, group))
         });
-        let Some((shelf_id, shelf)) = found else {
+        let Some((group_id, group)) = found else {
             return false;
         };
         // Exports would have read this period, so dropping it is a loss.
-        if shelf.cell_count > 0 && self.periods_of(shelf.limiter).is_some() {
-            self.give_up(shelf.limiter, shelf.epoch);
+        if group.cell_count > 0 && self.periods_of(group.limiter).is_some() {
+            self.give_up(group.limiter, group.epoch);
         }
-        self.drop_shelf(shelf_id);
+        self.drop_group(group_id);
         true
     }
 
@@ -147,39 +150,39 @@ impl Cells {
             && (is_long || !is_own_cost)
     }
 
-    /// Removes a shelf at once, and leaves its cells for [`Cells::reclaim`] to free.
-    pub(super) fn drop_shelf(&mut self, shelf_id: u32) {
-        let Some(shelf) = self.shelves[shelf_id as usize].take() else {
+    /// Removes an epoch group at once, and leaves its cells for [`Cells::reclaim`] to free.
+    pub(super) fn drop_group(&mut self, group_id: u32) {
+        let Some(group) = self.groups[group_id as usize].take() else {
             return;
         };
-        let (end_ns, drop_ns) = self.deadlines_ns(shelf.limiter, shelf.epoch);
-        self.live.remove(&(end_ns, shelf_id));
-        self.ended.remove(&(drop_ns, shelf_id));
-        self.by_epoch.remove(&(shelf.limiter, shelf.epoch));
-        for sum in &shelf.origins {
+        let (end_ns, drop_ns) = self.deadlines_ns(group.limiter, group.epoch);
+        self.live.remove(&(end_ns, group_id));
+        self.ended.remove(&(drop_ns, group_id));
+        self.by_epoch.remove(&(group.limiter, group.epoch));
+        for sum in &group.origins {
             self.origins.release(sum.origin);
             self.counts -= u64::from(sum.rows);
         }
-        self.counts -= u64::from(shelf.own_rows);
-        self.sums_left += shelf.origins.len() as u64;
-        self.count -= shelf.cell_count;
-        self.cell_usage.subtract(shelf.limiter, shelf.cell_count);
-        self.chunk_usage.subtract(shelf.limiter, shelf.chunk_count);
+        self.counts -= u64::from(group.own_rows);
+        self.sums_left += group.origins.len() as u64;
+        self.count -= group.cell_count;
+        self.cell_usage.subtract(group.limiter, group.cell_count);
+        self.chunk_usage.subtract(group.limiter, group.chunk_count);
         self.dropped
-            .push_back((shelf_id, shelf.index.into_dropped_pages()));
+            .push_back((group_id, group.index.into_dropped_pages()));
     }
 
-    /// Frees about `cells` cells of dropped shelves; true when more are left.
+    /// Frees about `cells` cells of dropped epoch groups; true when more are left.
     pub(crate) fn reclaim(&mut self, mut cells: usize) -> bool {
         while cells > 0 {
-            let Some((shelf_id, pages)) = self.dropped.front_mut() else {
+            let Some((group_id, pages)) = self.dropped.front_mut() else {
                 break;
             };
             // Each step costs at least 1, so that empty pages bound the work too.
             cells -= 1;
             let Some(ids) = pages.pop_page() else {
-                // No cell refers to the shelf's id any more, so the id can be reused.
-                self.free_shelves.push(*shelf_id);
+                // No cell refers to the epoch group's id any more, so the id can be reused.
+                self.free_groups.push(*group_id);
                 self.dropped.pop_front();
                 continue;
             };

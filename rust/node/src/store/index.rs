@@ -1,6 +1,6 @@
 //! The index from keys to cell ids for one (limiter, epoch), using extendible hashing.
 //!
-//! A *cell* is the store's record of one key's counts. The index keeps only 4 bytes per slot and no
+//! A *cell* is the store's record of one key's counts. The index keeps only 4 bytes per word and no
 //! keys, so each operation takes a `key_of` function that reads a key from its cell.
 //!
 //! Repair compares keys with a peer by *partition*, which is the set of keys with the same leading
@@ -14,11 +14,11 @@
 
 use gabion_rule::Key;
 
-use crate::limits::{INDEX_DEPTH_MAX, PAGE_SLOTS_MIN, PAGE_SLOTS_SPLIT};
+use crate::limits::{INDEX_DEPTH_MAX, PAGE_WORDS_MIN, PAGE_WORDS_SPLIT};
 
 const EMPTY: u32 = u32::MAX;
 
-/// A slot holds an id in its low bits and a tag from the key's hash in the rest, so that a search
+/// A word holds an id in its low bits and a tag from the key's hash in the rest, so that a search
 /// rarely reads the cell of another key.
 ///
 /// With 12 tag bits, the id 5 of a key whose hash ends in `0xabc1_2345` is stored as `0xabc0_0005`.
@@ -26,19 +26,19 @@ const EMPTY: u32 = u32::MAX;
 struct Page {
     /// How many leading bits all keys of the page share.
     depth: u8,
-    /// Shrinks as larger ids arrive. No id fills all its bits, so no slot in use equals `EMPTY`.
+    /// Shrinks as larger ids arrive. No id fills all its bits, so no word in use equals `EMPTY`.
     tag_bits: u8,
     used: u32,
-    slots: Box<[u32]>,
+    words: Box<[u32]>,
 }
 
 impl Page {
-    fn new(depth: u8, slots: usize) -> Page {
+    fn new(depth: u8, words: usize) -> Page {
         Page {
             depth,
             tag_bits: 12,
             used: 0,
-            slots: vec![EMPTY; slots].into_boxed_slice(),
+            words: vec![EMPTY; words].into_boxed_slice(),
         }
     }
 
@@ -46,25 +46,25 @@ impl Page {
     fn empty_half(&self) -> Page {
         Page {
             tag_bits: self.tag_bits,
-            ..Page::new(self.depth + 1, PAGE_SLOTS_SPLIT)
+            ..Page::new(self.depth + 1, PAGE_WORDS_SPLIT)
         }
     }
 
     /// A page is at most 80% full, which keeps probes short and lets every search end.
     fn has_space(&self) -> bool {
-        (self.used as usize + 1) * 5 <= self.slots.len() * 4
+        (self.used as usize + 1) * 5 <= self.words.len() * 4
     }
 
     fn id_mask(&self) -> u32 {
         u32::MAX >> self.tag_bits
     }
 
-    fn id_in(&self, slot: u32) -> Option<u32> {
-        (slot != EMPTY).then_some(slot & self.id_mask())
+    fn id_in(&self, word: u32) -> Option<u32> {
+        (word != EMPTY).then_some(word & self.id_mask())
     }
 
     fn ids(&self) -> impl Iterator<Item = u32> + '_ {
-        self.slots.iter().filter_map(|slot| self.id_in(*slot))
+        self.words.iter().filter_map(|word| self.id_in(*word))
     }
 
     fn tag(&self, key: Key) -> u32 {
@@ -72,26 +72,26 @@ impl Page {
     }
 
     fn put(&mut self, key: Key, id: u32) {
-        // The id does not fit below the tag, so every slot of the page gives up one tag bit.
+        // The id does not fit below the tag, so every word of the page gives up one tag bit.
         while id >= self.id_mask() && self.tag_bits > 0 {
             let lowest_tag_bit = self.id_mask() + 1;
-            let in_use = self.slots.iter_mut().filter(|slot| **slot != EMPTY);
-            for slot in in_use {
-                *slot &= !lowest_tag_bit;
+            let in_use = self.words.iter_mut().filter(|word| **word != EMPTY);
+            for word in in_use {
+                *word &= !lowest_tag_bit;
             }
             self.tag_bits -= 1;
         }
-        let slots = self.slots.len();
-        let mut pos = home(key, slots);
-        while self.slots[pos] != EMPTY {
-            pos = if pos + 1 == slots { 0 } else { pos + 1 };
+        let words = self.words.len();
+        let mut pos = home(key, words);
+        while self.words[pos] != EMPTY {
+            pos = if pos + 1 == words { 0 } else { pos + 1 };
         }
-        self.slots[pos] = self.tag(key) | id;
+        self.words[pos] = self.tag(key) | id;
         self.used += 1;
     }
 
-    fn resize(&mut self, slots: usize, key_of: &impl Fn(u32) -> Key) {
-        let old = std::mem::replace(self, Page::new(self.depth, slots));
+    fn resize(&mut self, words: usize, key_of: &impl Fn(u32) -> Key) {
+        let old = std::mem::replace(self, Page::new(self.depth, words));
         for (key, id) in old.entries(key_of) {
             self.put(key, id);
         }
@@ -113,7 +113,7 @@ impl DroppedPages {
     /// Takes the ids of one page.
     pub(crate) fn pop_page(&mut self) -> Option<impl Iterator<Item = u32> + use<>> {
         let page = self.0.pop()?;
-        Some((0..page.slots.len()).filter_map(move |pos| page.id_in(page.slots[pos])))
+        Some((0..page.words.len()).filter_map(move |pos| page.id_in(page.words[pos])))
     }
 }
 
@@ -126,25 +126,25 @@ pub(crate) struct Index {
     pages: Vec<Page>,
 }
 
-/// Mixes both halves of a key, for its slot and its tag within a page.
+/// Mixes both halves of a key, for its word and its tag within a page.
 fn hash(key: Key) -> u64 {
     (key.b ^ key.a.rotate_left(17)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
-/// The first slot to probe for a key, in a page of `slots` slots.
+/// The first word to probe for a key, in a page of `words` words.
 ///
-/// Scales the hash's upper half without dividing: `0x8000_0000` and 64 slots give 32.
-fn home(key: Key, slots: usize) -> usize {
-    usize::try_from(((hash(key) >> 32) * slots as u64) >> 32).unwrap_or(0)
+/// Scales the hash's upper half without dividing: `0x8000_0000` and 64 words give 32.
+fn home(key: Key, words: usize) -> usize {
+    usize::try_from(((hash(key) >> 32) * words as u64) >> 32).unwrap_or(0)
 }
 
 /// The next size of a page. A small page doubles up to the size at which it splits, and a page that
 /// cannot split doubles beyond that.
-fn bigger(slots: usize) -> usize {
-    if slots < PAGE_SLOTS_SPLIT {
-        (slots * 2).min(PAGE_SLOTS_SPLIT)
+fn bigger(words: usize) -> usize {
+    if words < PAGE_WORDS_SPLIT {
+        (words * 2).min(PAGE_WORDS_SPLIT)
     } else {
-        slots * 2
+        words * 2
     }
 }
 
@@ -163,7 +163,7 @@ impl Default for Index {
         Index {
             depth: 0,
             directory: vec![0],
-            pages: vec![Page::new(0, PAGE_SLOTS_MIN)],
+            pages: vec![Page::new(0, PAGE_WORDS_MIN)],
         }
     }
 }
@@ -173,25 +173,25 @@ impl Index {
         &self.pages[self.directory[prefix(key, self.depth)] as usize]
     }
 
-    /// The content of the slot at which a search for `key` starts. Callers read it only to bring
-    /// the slot into the CPU's cache.
-    pub(crate) fn first_slot(&self, key: Key) -> u32 {
-        let slots = &self.page(key).slots;
-        slots[home(key, slots.len())]
+    /// The content of the word at which a search for `key` starts. Callers read it only to bring
+    /// the word into the CPU's cache.
+    pub(crate) fn first_word(&self, key: Key) -> u32 {
+        let words = &self.page(key).words;
+        words[home(key, words.len())]
     }
 
     /// The id whose key is `key`; `key_of` reads the key of an id.
     pub(crate) fn find(&self, key: Key, key_of: &impl Fn(u32) -> Key) -> Option<u32> {
         let page = self.page(key);
-        let slots = page.slots.len();
-        let mut pos = home(key, slots);
+        let words = page.words.len();
+        let mut pos = home(key, words);
         let tag = page.tag(key);
         loop {
-            let id = page.id_in(page.slots[pos])?;
-            if page.slots[pos] == (tag | id) && key_of(id) == key {
+            let id = page.id_in(page.words[pos])?;
+            if page.words[pos] == (tag | id) && key_of(id) == key {
                 return Some(id);
             }
-            pos = if pos + 1 == slots { 0 } else { pos + 1 };
+            pos = if pos + 1 == words { 0 } else { pos + 1 };
         }
     }
 
@@ -200,13 +200,13 @@ impl Index {
         loop {
             let page_id = self.directory[prefix(key, self.depth)] as usize;
             let page = &mut self.pages[page_id];
-            let slots = page.slots.len();
+            let words = page.words.len();
             if page.has_space() {
                 page.put(key, id);
                 return;
             }
-            if slots < PAGE_SLOTS_SPLIT || !self.split(page_id, key_of) {
-                self.pages[page_id].resize(bigger(slots), key_of);
+            if words < PAGE_WORDS_SPLIT || !self.split(page_id, key_of) {
+                self.pages[page_id].resize(bigger(words), key_of);
             }
         }
     }
@@ -214,37 +214,37 @@ impl Index {
     /// Removes a key. A page that falls below a third full is halved.
     pub(crate) fn remove(&mut self, key: Key, key_of: &impl Fn(u32) -> Key) {
         let page = &mut self.pages[self.directory[prefix(key, self.depth)] as usize];
-        let slots = page.slots.len();
-        let mut pos = home(key, slots);
+        let words = page.words.len();
+        let mut pos = home(key, words);
         // Linear probing: the rest of the run is inserted again, which closes the gap.
-        while let Some(id) = page.id_in(page.slots[pos]) {
-            page.slots[pos] = EMPTY;
+        while let Some(id) = page.id_in(page.words[pos]) {
+            page.words[pos] = EMPTY;
             page.used -= 1;
             let other = key_of(id);
             if other != key {
                 page.put(other, id);
             }
-            pos = (pos + 1) % slots;
+            pos = (pos + 1) % words;
         }
-        if slots >= 2 * PAGE_SLOTS_MIN && page.used as usize * 3 < slots {
-            page.resize(slots / 2, key_of);
+        if words >= 2 * PAGE_WORDS_MIN && page.used as usize * 3 < words {
+            page.resize(words / 2, key_of);
         }
     }
 
     /// Every id once, starting at a position that `seed` selects, so that eviction can take a
     /// different sample each time.
     pub(crate) fn ids_from(&self, seed: u64) -> impl Iterator<Item = u32> + '_ {
-        // A made-up key from the scrambled seed picks the first page, and the first slot of each.
+        // A made-up key from the scrambled seed picks the first page, and the first word of each.
         let mixed = (seed ^ (seed >> 31)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let start = Key::new(mixed >> 16, seed);
         let first = self.directory[prefix(start, self.depth)] as usize;
         let pages = self.pages[first..].iter().chain(&self.pages[..first]);
         pages.flat_map(move |page| {
-            let (before, after) = page.slots.split_at(home(start, page.slots.len()));
+            let (before, after) = page.words.split_at(home(start, page.words.len()));
             after
                 .iter()
                 .chain(before)
-                .filter_map(|slot| page.id_in(*slot))
+                .filter_map(|word| page.id_in(*word))
         })
     }
 
@@ -280,7 +280,7 @@ impl Index {
                 &mut low
             };
             while !side.has_space() {
-                side.resize(bigger(side.slots.len()), key_of);
+                side.resize(bigger(side.words.len()), key_of);
             }
             side.put(key, id);
         }
@@ -323,8 +323,8 @@ impl Index {
 
     /// Bytes held.
     pub(crate) fn bytes(&self) -> usize {
-        let slots: usize = self.pages.iter().map(|p| p.slots.len() * 4).sum();
-        slots
+        let words: usize = self.pages.iter().map(|p| p.words.len() * 4).sum();
+        words
             + self.pages.capacity() * std::mem::size_of::<Page>()
             + self.directory.capacity() * std::mem::size_of::<u32>()
     }

@@ -20,7 +20,7 @@ impl Cells {
         let until_ns = self.losses.entry(limiter).or_default();
         *until_ns = end_ns.max(*until_ns);
         // This bounds the queue, in case the pump does not empty it.
-        if self.lost_epochs.len() < self.max_shelves as usize {
+        if self.lost_epochs.len() < self.max_epoch_groups as usize {
             self.lost_epochs.insert((limiter, epoch));
         }
     }
@@ -59,10 +59,11 @@ impl Cells {
         self.expired_ns < drop_ns
     }
 
-    /// Like `note_loss`, for the limiter and epoch of a shelf, the store's group of their cells.
-    pub(super) fn note_loss_on(&mut self, shelf: u32) {
-        if let Some(shelf) = self.shelf(shelf) {
-            self.note_loss(shelf.limiter, shelf.epoch);
+    /// Like `note_loss`, for the limiter and epoch of an epoch group, the store's group of their
+    /// cells.
+    pub(super) fn note_loss_on(&mut self, group: u32) {
+        if let Some(group) = self.group(group) {
+            self.note_loss(group.limiter, group.epoch);
         }
     }
 
@@ -73,12 +74,12 @@ impl Cells {
             .is_some_and(|until_ns| cluster_ns < *until_ns)
     }
 
-    /// The store's 16-bit index for an origin (one run of a member) that has counts for `shelf`;
+    /// The store's 16-bit index for an origin (one run of a member) that has counts for `group`;
     /// `None`, and a loss, if none is free.
-    pub(crate) fn intern_on(&mut self, shelf: u32, origin: Origin) -> Option<OriginIdx> {
+    pub(crate) fn intern_on(&mut self, group: u32, origin: Origin) -> Option<OriginIdx> {
         let index = self.intern(origin);
         if index.is_none() {
-            self.note_loss_on(shelf);
+            self.note_loss_on(group);
         }
         index
     }

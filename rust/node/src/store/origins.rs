@@ -1,9 +1,9 @@
 //! Interns origins: maps each (node id, incarnation) to a 16-bit index and back. spec: link-13
 //!
 //! An origin is one run of a member. Its name has 16 bytes, so the store keeps this index beside
-//! each count instead. Indexes are reference-counted by the shelves (limiter and epoch) that hold
-//! the origin's counts, and are reused only when none does. The table is bounded. Incarnations of
-//! one node are separate origins, and none supersedes another.
+//! each count instead. Indexes are reference-counted by the epoch groups (limiter and epoch) that
+//! hold the origin's counts, and are reused only when none does. The table is bounded. Incarnations
+//! of one node are separate origins, and none supersedes another.
 
 use std::collections::BTreeMap;
 
@@ -27,8 +27,8 @@ pub(crate) struct Origins {
     by_name: BTreeMap<Origin, OriginIdx>,
     /// The origin of each index; `None` for an index in `free`.
     names: Vec<Option<Origin>>,
-    /// For each index, how many shelves hold its counts.
-    shelves: Vec<u32>,
+    /// For each index, how many epoch groups hold its counts.
+    groups: Vec<u32>,
     free: Vec<OriginIdx>,
     /// The most indexes, apart from those of archives.
     max: u16,
@@ -61,8 +61,8 @@ impl Origins {
             self.collect();
         }
         // An archive, the merged counts of retired origins, may exceed the capacity. Merging frees
-        // indexes, so it must work in a full table. A shelf accepts only one archive, which bounds
-        // the excess.
+        // indexes, so it must work in a full table. An epoch group accepts only one archive, which
+        // bounds the excess.
         let max = if is_archive(name) {
             NO_ORIGIN - 1
         } else {
@@ -72,7 +72,7 @@ impl Origins {
             Some(idx) => idx,
             None if self.names.len() < usize::from(max) => {
                 self.names.push(None);
-                self.shelves.push(0);
+                self.groups.push(0);
                 u16::try_from(self.names.len() - 1).ok()?
             }
             None => return None,
@@ -82,10 +82,10 @@ impl Origins {
         Some(idx)
     }
 
-    /// Frees every origin that no shelf holds.
+    /// Frees every origin that no epoch group holds.
     pub(crate) fn collect(&mut self) {
         for (i, name) in self.names.iter_mut().enumerate() {
-            if self.shelves[i] == 0
+            if self.groups[i] == 0
                 && let Some(n) = name.take()
             {
                 self.by_name.remove(&n);
@@ -96,15 +96,15 @@ impl Origins {
         }
     }
 
-    /// Records that one more shelf has counts of this origin.
+    /// Records that one more epoch group has counts of this origin.
     pub(crate) fn hold(&mut self, idx: OriginIdx) {
-        self.shelves[usize::from(idx)] += 1;
+        self.groups[usize::from(idx)] += 1;
     }
 
     /// Undoes a `hold`. The index stays allocated until the next `collect`.
     pub(crate) fn release(&mut self, idx: OriginIdx) {
         let i = usize::from(idx);
-        self.shelves[i] = self.shelves[i].saturating_sub(1);
+        self.groups[i] = self.groups[i].saturating_sub(1);
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -1,8 +1,8 @@
 //! A bounded slab of fixed-size records.
 //!
 //! The store of replicated counts keeps its millions of small records in two such pools, and links
-//! them by 32-bit ids instead of pointers. An id is a page number times 128 plus a slot, so id 300
-//! is slot 44 of page 2.
+//! them by 32-bit ids instead of pointers. An id is a page number times 128 plus an offset, so id
+//! 300 is offset 44 of page 2.
 //!
 //! Records live in pages, so ids stay valid while the slab grows and there is no reallocation
 //! spike. The lowest free id is used first, which packs records into the early pages, and an empty
@@ -22,7 +22,7 @@ pub(super) trait Record: Copy + Default {
 
 #[derive(Debug)]
 struct Page<T> {
-    /// A bit for each slot that is in use.
+    /// A bit for each offset that is in use.
     occupied: u128,
     records: [T; PAGE_RECORDS as usize],
 }
@@ -31,7 +31,7 @@ struct Page<T> {
 pub(super) struct Pool<T> {
     /// `None` for a page without records, whose memory has been returned.
     pages: Vec<Option<Box<Page<T>>>>,
-    /// Pages with a free slot, allocated or not.
+    /// Pages with a free offset, allocated or not.
     open: BTreeSet<u32>,
     len: u32,
     capacity: u32,
@@ -73,30 +73,30 @@ impl<T: Record> Pool<T> {
                 records: [T::default(); PAGE_RECORDS as usize],
             })
         });
-        let slot = page.occupied.trailing_ones();
-        // With the mask `0b1011`, slot 2 is the lowest free one, and the mask becomes `0b1111`.
-        page.occupied |= 1 << slot;
-        page.records[slot as usize] = record;
+        let offset = page.occupied.trailing_ones();
+        // With the mask `0b1011`, offset 2 is the lowest free one, and the mask becomes `0b1111`.
+        page.occupied |= 1 << offset;
+        page.records[offset as usize] = record;
         if page.occupied == u128::MAX {
             self.open.remove(&number);
         }
         self.len += 1;
-        Some(number * PAGE_RECORDS + slot)
+        Some(number * PAGE_RECORDS + offset)
     }
 
     /// `None` when the id is free.
     pub(super) fn remove(&mut self, id: u32) -> Option<T> {
         let number = id / PAGE_RECORDS;
-        let slot = id % PAGE_RECORDS;
+        let offset = id % PAGE_RECORDS;
         let page = self.pages.get_mut(number as usize)?.as_mut()?;
-        if (page.occupied >> slot) & 1 == 0 {
+        if (page.occupied >> offset) & 1 == 0 {
             return None;
         }
-        let record = std::mem::take(&mut page.records[slot as usize]);
+        let record = std::mem::take(&mut page.records[offset as usize]);
         if page.occupied == u128::MAX {
             self.open.insert(number);
         }
-        page.occupied &= !(1 << slot);
+        page.occupied &= !(1 << offset);
         if page.occupied == 0 {
             self.pages[number as usize] = None;
         }
@@ -115,10 +115,10 @@ impl<T: Record> Pool<T> {
     /// `None` when the id is free.
     pub(super) fn get_mut(&mut self, id: u32) -> Option<&mut T> {
         let page = self.pages.get_mut((id / PAGE_RECORDS) as usize)?.as_mut()?;
-        let slot = id % PAGE_RECORDS;
-        let record = &mut page.records[slot as usize];
+        let offset = id % PAGE_RECORDS;
+        let record = &mut page.records[offset as usize];
         // The mask is in another cache line, and is only needed for a record that looks free.
-        (!record.is_blank() || (page.occupied >> slot) & 1 == 1).then_some(record)
+        (!record.is_blank() || (page.occupied >> offset) & 1 == 1).then_some(record)
     }
 
     /// Bytes held.

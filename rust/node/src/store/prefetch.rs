@@ -4,7 +4,7 @@
 //! list of *chunks* for the counts of other members. The node calls these methods just before it
 //! works through a batch, such as the counts of a received frame. They affect only speed.
 //!
-//! Finding a key's counts is a chain of cache misses: its index slot, its cell, then each chunk.
+//! Finding a key's counts is a chain of cache misses: its index word, its cell, then each chunk.
 //! The chains of different keys are independent, so taking one step for all keys before the next
 //! lets the processor overlap them. This crate has no unsafe code, so the loads are ordinary ones
 //! and not prefetch instructions. `black_box` keeps the compiler from removing them.
@@ -17,26 +17,26 @@ use super::{CHAIN_END, CHAIN_MASK, Cells};
 use crate::limits::{PREFETCH_FROM_CELLS, PREFETCH_KEYS};
 
 impl Cells {
-    /// Loads what a shelf (the cells of one limiter and epoch) holds for the first
+    /// Loads what an epoch group (the cells of one limiter and epoch) holds for the first
     /// [`PREFETCH_KEYS`] of `keys`.
-    pub(crate) fn prefetch(&self, shelf: u32, keys: &[Key]) {
+    pub(crate) fn prefetch(&self, group: u32, keys: &[Key]) {
         if !self.exceeds_caches() {
             return;
         }
-        let Some(shelf) = self.shelf(shelf) else {
+        let Some(group) = self.group(group) else {
             return;
         };
         let keys = &keys[..keys.len().min(PREFETCH_KEYS)];
         black_box(
             keys.iter()
-                .fold(0, |all, key| all ^ shelf.index.first_slot(*key)),
+                .fold(0, |all, key| all ^ group.index.first_word(*key)),
         );
         let mut ids = [0; PREFETCH_KEYS];
         let mut found = 0;
         for key in keys {
-            // An index slot has a few bits of its key's hash, its tag. The closure makes the search
+            // An index word has a few bits of its key's hash, its tag. The closure makes the search
             // accept the first matching tag, so it reads no cell.
-            if let Some(id) = shelf.index.find(*key, &|_| *key) {
+            if let Some(id) = group.index.find(*key, &|_| *key) {
                 ids[found] = id;
                 found += 1;
             }
@@ -67,7 +67,7 @@ impl Cells {
     #[inline]
     fn first_chunk(&self, id: u32) -> u32 {
         let cell = self.cells.get(id);
-        black_box((cell.key[0], cell.shelf)); // a cell may span two cache lines
+        black_box((cell.key[0], cell.group)); // a cell may span two cache lines
         cell.chain & CHAIN_MASK
     }
 

@@ -42,11 +42,11 @@ pub(crate) struct Cell {
     pub(crate) pos: u8,
     /// The id of its first chunk, and the flags.
     pub(super) chain: u32,
-    /// The id of its shelf, which gives its limiter and epoch.
-    pub(super) shelf: u32,
+    /// The id of its epoch group, which gives its limiter and epoch.
+    pub(super) group: u32,
 }
 
-/// The value that a free id reads as: no counts and no shelf.
+/// The value that a free id reads as: no counts and no epoch group.
 impl Default for Cell {
     fn default() -> Self {
         Cell {
@@ -55,7 +55,7 @@ impl Default for Cell {
             emitted: 0,
             pos: 0,
             chain: CHAIN_END,
-            shelf: u32::MAX,
+            group: u32::MAX,
         }
     }
 }
@@ -93,7 +93,7 @@ impl Default for Chunk {
 
 impl Record for Cell {
     fn is_blank(&self) -> bool {
-        self.shelf == u32::MAX
+        self.group == u32::MAX
     }
 }
 

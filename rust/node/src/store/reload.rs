@@ -4,8 +4,9 @@
 //! names a limiter by its index in the configuration, and a reload can change both those indexes
 //! and the store's capacities.
 //!
-//! Cells refer to their limiter only through their shelf (the cells of one limiter and epoch). So a
-//! reload drops the shelves that no longer apply, and changes the limiter's index in the others.
+//! Cells refer to their limiter only through their epoch group (the cells of one limiter and
+//! epoch). So a reload drops the epoch groups that no longer apply, and changes the limiter's index
+//! in the others.
 
 use super::usage::Usage;
 use super::{CHAIN_END, Cells};
@@ -14,17 +15,17 @@ use crate::limits::Tunables;
 use crate::renumbering::Renumbering;
 
 impl Cells {
-    /// Switches to the new `limiters`. Shelves for whose old limiter index and epoch `stay` returns
-    /// false are dropped, and the others get their limiter's new index.
+    /// Switches to the new `limiters`. Epoch groups for whose old limiter index and epoch `stay`
+    /// returns false are dropped, and the others get their limiter's new index.
     pub(crate) fn renumber(
         &mut self,
         limiters: &[LimiterSpec],
         renumbering: &Renumbering,
         stay: impl Fn(u16, u64) -> bool,
     ) {
-        for ((limiter, epoch), shelf_id) in self.by_epoch.clone() {
+        for ((limiter, epoch), group_id) in self.by_epoch.clone() {
             if !stay(limiter, epoch) {
-                self.drop_shelf(shelf_id);
+                self.drop_group(group_id);
             }
         }
         // `loss_marks`, `losses`, `given_up` and `lost_epochs` record where a full store has lost
@@ -40,26 +41,27 @@ impl Cells {
         renumbering.map(&mut self.given_up, |limiter| limiter);
         renumbering.set(&mut self.lost_epochs, |(limiter, _)| limiter);
         renumbering.map(&mut self.by_epoch, |(limiter, _)| limiter);
-        for shelf in self.shelves.iter_mut().flatten() {
-            renumbering.apply(&mut shelf.limiter);
+        for group in self.groups.iter_mut().flatten() {
+            renumbering.apply(&mut group.limiter);
         }
-        // `live` and `ended` order the shelves by when they stop counting and when they are
+        // `live` and `ended` order the epoch groups by when they stop counting and when they are
         // dropped. Those deadlines follow from the limiters' settings, so all are computed again.
         // The next call of `expire` moves the epochs that have ended back to `ended`.
         self.ended.clear();
         self.live = self
             .by_epoch
             .iter()
-            .map(|(&(limiter, epoch), &shelf_id)| {
+            .map(|(&(limiter, epoch), &group_id)| {
                 let (end_ns, _) = self.deadlines_ns(limiter, epoch);
-                (end_ns, shelf_id)
+                (end_ns, group_id)
             })
             .collect();
     }
 
     /// Sets every capacity. A store that holds more evicts when it next needs space.
     pub(crate) fn set_capacity(&mut self, t: &Tunables) {
-        // A remote member with this many counts on one shelf is taken to be flooding the store.
+        // A remote member with this many counts in one epoch group is taken to be flooding the
+        // store.
         let share_ppm = u64::from(t.origin_share_ppm.min(1_000_000));
         let share = u64::from(t.max_cells) * share_ppm / 1_000_000;
         self.share = u32::try_from(share).unwrap_or(u32::MAX).max(1);
@@ -68,25 +70,21 @@ impl Cells {
         // list.
         self.chunks.set_capacity(t.max_chunks.min(CHAIN_END));
         self.origins.set_capacity(t.max_origins);
-        self.max_shelves = t.max_shelves;
+        self.max_epoch_groups = t.max_epoch_groups;
         // What the cell budget allows beyond the configured limiters is left for retained ones.
-        self.spare_shelves = Tunables::most_shelves(t.max_cells).saturating_sub(t.max_shelves);
+        self.spare_groups = Tunables::most_groups(t.max_cells).saturating_sub(t.max_epoch_groups);
         self.sums_left = t.max_origin_sums();
         // The tunables cover only configured limiters. Retained ones, which are removed rules whose
-        // counts are kept, add their own shelves.
+        // counts are kept, add their own epoch groups.
         for spec in self.limiters.clone() {
             // `UNLISTED` marks a retained limiter, and also a local one.
             if spec.digest == LimiterSpec::UNLISTED {
-                self.add_shelves_for(&spec);
+                self.add_groups_for(&spec);
             }
         }
-        // Each shelf has a digest (a hash of the counts) for each member that has counts on it.
-        // `sums_left` is the room for further digests, so those in use are subtracted.
-        let sums = self
-            .shelves
-            .iter()
-            .flatten()
-            .map(|s| s.origins.len() as u64);
+        // Each epoch group has a digest (a hash of the counts) for each member that has counts on
+        // it. `sums_left` is the room for further digests, so those in use are subtracted.
+        let sums = self.groups.iter().flatten().map(|s| s.origins.len() as u64);
         self.sums_left = self.sums_left.saturating_sub(sums.sum());
     }
 }

@@ -1,7 +1,7 @@
 //! Store capacity for *retained* limiters. spec: ret-2
 //!
 //! A member keeps the counts of a rule that was removed from the configuration, so that the rule is
-//! right at once if it returns. Such a limiter gets spare shelves (one holds the cells of one
+//! right at once if it returns. Such a limiter gets spare epoch groups (one holds the cells of one
 //! epoch), and gives them up when a configured limiter needs one.
 //!
 //! An *epoch* is one time bucket, and a *cell* holds one key's counts in it. A retained limiter has
@@ -9,9 +9,9 @@
 
 use super::Cells;
 use crate::api::LimiterSpec;
+use crate::interval::Interval;
 use crate::limits::GRACE_EPOCHS;
-use crate::memory::SUMS_PER_SHELF;
-use crate::slot::Slot;
+use crate::memory::SUMS_PER_GROUP;
 
 impl Cells {
     /// Adds a retained limiter, under the next index.
@@ -19,25 +19,25 @@ impl Cells {
         self.limiters.push(spec);
         self.cell_usage.push_rule();
         self.chunk_usage.push_rule();
-        self.add_shelves_for(&spec);
+        self.add_groups_for(&spec);
     }
 
-    /// Raises the shelf limit for a retained limiter, since the tunables cover configured ones
-    /// only.
+    /// Raises the epoch group limit for a retained limiter, since the tunables cover configured
+    /// ones only.
     ///
-    /// The limiter may be a token bucket, which keeps `Slot::LIVE` time slots. Each has a shelf for
-    /// hits and one for checkpoints of the debt, and some buckets add a series of long slots. So
-    /// the limiter asks for at least three times that many shelves. All retained limiters draw from
-    /// `spare_shelves`, which bounds their memory.
-    pub(super) fn add_shelves_for(&mut self, spec: &LimiterSpec) {
-        let epochs = u64::from(spec.live_epochs.max(3 * Slot::LIVE)) + GRACE_EPOCHS;
+    /// The limiter may be a token bucket, which keeps `Interval::LIVE` intervals. Each has an epoch
+    /// group for hits and one for checkpoints of the debt, and some buckets add a series of long
+    /// intervals. So the limiter asks for at least three times that many epoch groups. All retained
+    /// limiters draw from `spare_groups`, which bounds their memory.
+    pub(super) fn add_groups_for(&mut self, spec: &LimiterSpec) {
+        let epochs = u64::from(spec.live_epochs.max(3 * Interval::LIVE)) + GRACE_EPOCHS;
         let more = u32::try_from(epochs)
             .unwrap_or(u32::MAX)
-            .min(self.spare_shelves);
-        self.spare_shelves -= more;
-        self.max_shelves += more;
-        // Each shelf also needs a hash of the counts of each member that it has counts of.
-        self.sums_left += SUMS_PER_SHELF * u64::from(more);
+            .min(self.spare_groups);
+        self.spare_groups -= more;
+        self.max_epoch_groups += more;
+        // Each epoch group also needs a hash of the counts of each member that it has counts of.
+        self.sums_left += SUMS_PER_GROUP * u64::from(more);
     }
 
     fn is_retained(&self, limiter: u16) -> bool {
@@ -45,17 +45,17 @@ impl Cells {
         spec.is_some_and(|spec| spec.digest == LimiterSpec::UNLISTED)
     }
 
-    /// Frees a shelf for a configured limiter by dropping one of a retained limiter, if there is
-    /// any.
-    pub(super) fn drop_retained_shelf_for(&mut self, limiter: u16) -> bool {
+    /// Frees an epoch group for a configured limiter by dropping one of a retained limiter, if
+    /// there is any.
+    pub(super) fn drop_retained_group_for(&mut self, limiter: u16) -> bool {
         // Retained limiters have the highest indices.
         match self.by_epoch.last_key_value() {
-            Some((&(last, epoch), &shelf_id))
+            Some((&(last, epoch), &group_id))
                 if self.is_retained(last) && !self.is_retained(limiter) =>
             {
                 // If the rule returns, it must report that it lacks counts.
                 self.note_loss(last, epoch);
-                self.drop_shelf(shelf_id);
+                self.drop_group(group_id);
                 true
             }
             _ => false,
@@ -64,18 +64,18 @@ impl Cells {
 
     /// Drops all counts of a limiter whose retention has ended.
     pub(crate) fn drop_limiter(&mut self, limiter: u16) {
-        for (_, shelf_id) in Vec::from_iter(self.shelves_of(limiter)) {
-            self.drop_shelf(shelf_id);
+        for (_, group_id) in Vec::from_iter(self.groups_of(limiter)) {
+            self.drop_group(group_id);
         }
     }
 
     /// The cluster time after which no count is needed; 0 if there are none.
     pub(crate) fn last_needed_ns(&self) -> u64 {
         let mut last_ns = 0;
-        for (&(limiter, epoch), &shelf_id) in &self.by_epoch {
+        for (&(limiter, epoch), &group_id) in &self.by_epoch {
             if self
-                .shelf(shelf_id)
-                .is_some_and(|shelf| shelf.cell_count > 0)
+                .group(group_id)
+                .is_some_and(|group| group.cell_count > 0)
             {
                 last_ns = last_ns.max(self.needed_until_ns(limiter, epoch));
             }
@@ -88,12 +88,12 @@ impl Cells {
         let counting = self
             .by_epoch
             .iter()
-            .filter(|&(&(limiter, epoch), &shelf_id)| {
+            .filter(|&(&(limiter, epoch), &group_id)| {
                 let is_needed = self.needed_until_ns(limiter, epoch) > cluster_ns;
                 is_needed
                     && self
-                        .shelf(shelf_id)
-                        .is_some_and(|shelf| shelf.cell_count > 0)
+                        .group(group_id)
+                        .is_some_and(|group| group.cell_count > 0)
             });
         let mut limiters: Vec<u16> = counting.map(|((limiter, _), _)| *limiter).collect();
         limiters.dedup();
@@ -109,7 +109,7 @@ mod tests {
 
     // spec: ret-2
     #[test]
-    fn retained_limiters_never_take_the_shelves_of_a_configured_one() {
+    fn retained_limiters_never_take_the_groups_of_a_configured_one() {
         let spec = |short, digest| LimiterSpec {
             short,
             digest,
@@ -121,13 +121,13 @@ mod tests {
         let mut tunables = Tunables::default();
         tunables.set_cell_budget(1_000, [1]);
         let mut cells = Cells::new(&tunables, &[spec(0, 7)]);
-        let most = u16::try_from(Tunables::most_shelves(1_000)).unwrap();
+        let most = u16::try_from(Tunables::most_groups(1_000)).unwrap();
         for limiter in 1..=most + 1 {
             cells.push_limiter(spec(limiter.into(), LimiterSpec::UNLISTED));
-            assert_eq!(cells.shelf_or_new(limiter, 1).is_ok(), limiter <= most);
+            assert_eq!(cells.group_or_new(limiter, 1).is_ok(), limiter <= most);
         }
-        assert!(cells.shelf_or_new(0, 1).is_ok());
+        assert!(cells.group_or_new(0, 1).is_ok());
         assert!(!cells.lacks_counts(0, 0) && cells.lacks_counts(most, 0));
-        assert_eq!(cells.shelf_or_new(most, 1), Err(Refused::Shelves));
+        assert_eq!(cells.group_or_new(most, 1), Err(Refused::EpochGroups));
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::net::{MS, Net, SECOND, config, hour, key, load, minute};
 use gabion_admit::period::Priority;
-use gabion_node::{Count, Fanout, LimiterSpec, Note, OrderError, Tunables};
+use gabion_node::{ControlError, Count, Fanout, LimiterSpec, Note, Tunables};
 use gabion_wire::{FormerKey, Origin};
 
 fn rules(count: u64) -> Vec<LimiterSpec> {
@@ -194,7 +194,7 @@ fn each_capacity_that_drops_a_count_widens_the_bound_until_the_epoch_ends() {
     let caps: [fn(&mut Tunables); 3] = [
         |t| t.max_cells = 1,
         |t| t.max_origins = 1,
-        |t| t.max_shelves = 1,
+        |t| t.max_epoch_groups = 1,
     ];
     for cap in caps {
         let rules = [1, 2].map(|short| LimiterSpec { short, ..minute() });
@@ -237,8 +237,8 @@ fn origins_and_resets_follow_the_cell_budget() {
     let node = &mut net.members[0].node;
     node.restore(&Vec::from_iter((0..10_000).map(count)), now);
     assert!((0..10_000).all(|n| node.remote_total(0, key(n), epoch) == 1));
-    assert!((0..5_000).all(|limiter| node.raise_era(limiter, now).is_ok()));
-    assert_eq!(node.raise_era(5_000, now), Err(OrderError::Full));
+    assert!((0..5_000).all(|limiter| node.raise_generation(limiter, now).is_ok()));
+    assert_eq!(node.raise_generation(5_000, now), Err(ControlError::Full));
 }
 
 // spec: use-8

@@ -1,9 +1,9 @@
 //! Reset generations and flags reach every member, and then cause no further traffic.
 
 use crate::net::*;
-use gabion_node::{Note, OrderError};
+use gabion_node::{ControlError, Note};
 use gabion_rule::{Order, Share, flag_name, limiter_name};
-use gabion_wire::EraEntry;
+use gabion_wire::GenerationEntry;
 
 const KEYS: &str = "1:000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f\n";
 
@@ -13,9 +13,9 @@ fn api() -> u64 {
 
 fn raise(net: &mut Net, i: usize, limiter: u64) -> u32 {
     let now = net.clock(i);
-    let era = net.members[i].node.raise_era(limiter, now).unwrap();
+    let generation = net.members[i].node.raise_generation(limiter, now).unwrap();
     net.drain(i);
-    era
+    generation
 }
 
 fn set(net: &mut Net, i: usize, flag: &str, percent: Option<u8>) {
@@ -25,15 +25,17 @@ fn set(net: &mut Net, i: usize, flag: &str, percent: Option<u8>) {
     net.drain(i);
 }
 
-fn era(net: &Net, i: usize, limiter: u64) -> u32 {
-    let mut eras = net.members[i].node.eras();
-    eras.find(|e| e.limiter == limiter).map_or(0, |e| e.era)
+fn generation(net: &Net, i: usize, limiter: u64) -> u32 {
+    let mut generations = net.members[i].node.generations();
+    generations
+        .find(|e| e.limiter == limiter)
+        .map_or(0, |e| e.generation)
 }
 
 fn all_have(net: &Net, limiter: u64, want: u32) -> bool {
     (0..net.members.len())
         .filter(|i| net.members[*i].alive)
-        .all(|i| era(net, i, limiter) == want)
+        .all(|i| generation(net, i, limiter) == want)
 }
 
 fn percent(net: &Net, i: usize, flag: &str) -> Option<Option<u8>> {
@@ -70,11 +72,17 @@ fn a_reset_spreads_within_a_round_trip_and_is_not_repeated() {
     net.run(60 * SECOND);
     assert_eq!(registers_out(&net), sent);
     // The change is reported once, with its current value.
-    let orders: Vec<Order> = net.members[0].node.orders_since(0).collect();
-    let (limiter, era) = (api(), raised);
-    assert_eq!(orders, [Order::Era { limiter, era }]);
-    let head = net.members[0].node.orders_head();
-    assert_eq!(net.members[0].node.orders_since(head).count(), 0);
+    let orders: Vec<Order> = net.members[0].node.control_since(0).collect();
+    let (limiter, generation) = (api(), raised);
+    assert_eq!(
+        orders,
+        [Order::Era {
+            limiter,
+            generation
+        }]
+    );
+    let head = net.members[0].node.control_head();
+    assert_eq!(net.members[0].node.control_since(head).count(), 0);
 }
 
 #[test]
@@ -86,7 +94,7 @@ fn a_reset_spreads_after_its_writer_dies() {
     });
     let raised = raise(&mut net, 0, api());
     net.run(MS);
-    assert_eq!(era(&net, 1, api()), raised);
+    assert_eq!(generation(&net, 1, api()), raised);
     net.members[0].alive = false;
     net.run(2 * MS);
     assert!(all_have(&net, api(), raised));
@@ -109,7 +117,7 @@ fn resets_survive_loss_duplication_and_a_partition() {
     let other = raise(&mut net, 4, 77);
     net.run(3 * SECOND);
     assert!(right > left);
-    assert_eq!(era(&net, 2, api()), left);
+    assert_eq!(generation(&net, 2, api()), left);
     net.cut.clear();
     net.run(20 * SECOND);
     assert!(all_have(&net, api(), right));
@@ -122,14 +130,14 @@ fn a_restarted_member_gets_all_registers() {
     net.run(3 * SECOND);
     let now = net.clock(0);
     for n in 0..1_024u64 {
-        net.members[0].node.raise_era(n, now).unwrap();
+        net.members[0].node.raise_generation(n, now).unwrap();
         net.members[0]
             .node
             .set_flag(n, Share::percent(7), now)
             .unwrap();
     }
     let refused = net.members[0].node.set_flag(5_000, None, now);
-    assert_eq!(refused, Err(OrderError::Full));
+    assert_eq!(refused, Err(ControlError::Full));
     net.drain(0);
     net.loss_pct = 20;
     net.run(5 * SECOND);
@@ -140,10 +148,10 @@ fn a_restarted_member_gets_all_registers() {
     net.run(10 * SECOND);
     let there = &net.members[2].node;
     assert_eq!(
-        (there.eras().count(), there.flags().count()),
+        (there.generations().count(), there.flags().count()),
         (1_024, 1_024)
     );
-    assert!(there.eras().eq(net.members[1].node.eras()));
+    assert!(there.generations().eq(net.members[1].node.generations()));
     assert!(there.flags().eq(net.members[1].node.flags()));
     assert!(net.largest <= 1_200);
     assert!(net.members[0].node.stats().refused_registers > 0);
@@ -208,9 +216,13 @@ fn restored_registers_replicate() {
     let mut net = Net::mesh(8, 3, &[minute()]);
     net.run(3 * SECOND);
     let limiter = api();
-    net.members[1]
-        .node
-        .remember(&[EraEntry { limiter, era: 4 }], &[]);
+    net.members[1].node.remember(
+        &[GenerationEntry {
+            limiter,
+            generation: 4,
+        }],
+        &[],
+    );
     net.drain(1);
     net.run(10 * MS);
     assert!(all_have(&net, limiter, 4));
@@ -247,7 +259,7 @@ fn a_reset_reaches_a_restarted_member_with_two_addresses() {
         count_on(&mut net, 100);
         net.run(10 * SECOND);
         assert_eq!(net.members[0].node.peers_up(), 1);
-        lost.extend((era(&net, 1, api()) == 0).then_some(seed));
+        lost.extend((generation(&net, 1, api()) == 0).then_some(seed));
     }
     assert_eq!(lost, [0; 0], "seeds whose reset one member never heard of");
 }

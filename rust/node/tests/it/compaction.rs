@@ -1,6 +1,6 @@
 //! Departed origins are compacted, and no hit ever counts twice.
 
-use gabion_node::{Count, Fanout, Input, LimiterSpec, Record, Slot, dated_incarnation};
+use gabion_node::{Count, Fanout, Input, Interval, LimiterSpec, Record, dated_incarnation};
 use gabion_wire::Tombstone;
 
 use crate::net::{Net, SECOND, START, addr, config, hour, key};
@@ -24,8 +24,8 @@ struct Cluster {
     minutes: Option<u64>,
 }
 
-/// The slots of a token bucket, three days wide.
-const SERIES: Slot = Slot {
+/// The intervals of a token bucket, three days wide.
+const SERIES: Interval = Interval {
     start_ns: 0,
     width_ns: 256_000_000 << 20,
     rate: 100,

@@ -7,7 +7,7 @@ use gabion_node::Note;
 fn reported(net: &Net, member: usize) -> Vec<(u32, u64)> {
     let notes = net.members[member].notes.iter();
     let places = notes.filter_map(|note| match note {
-        Note::DuplicatePlace { place, node, .. } => Some((*place, *node)),
+        Note::DuplicateOrdinal { ordinal, node, .. } => Some((*ordinal, *node)),
         _ => None,
     });
     places.collect()
@@ -15,8 +15,8 @@ fn reported(net: &Net, member: usize) -> Vec<(u32, u64)> {
 
 fn with_ordinals(places: &[Option<u32>]) -> Net {
     let mut net = Net::mesh(61, places.len(), &[minute()]);
-    for (member, place) in net.members.iter_mut().zip(places) {
-        member.node.set_place(*place);
+    for (member, ordinal) in net.members.iter_mut().zip(places) {
+        member.node.set_ordinal(*ordinal);
     }
     net
 }
@@ -28,9 +28,9 @@ fn every_member_reports_a_duplicate_ordinal_once() {
     net.run(10 * SECOND);
     for member in 0..4 {
         let reported = reported(&net, member);
-        let (place, node) = reported.first().copied().unwrap();
+        let (ordinal, node) = reported.first().copied().unwrap();
         assert_eq!(reported.len(), 1, "member {member}: {reported:?}");
-        assert!(place == 1 && (node == 2 || node == 3), "{reported:?}");
+        assert!(ordinal == 1 && (node == 2 || node == 3), "{reported:?}");
     }
     let other = net.members[2].notes.iter();
     assert_eq!(
@@ -53,13 +53,13 @@ fn a_restart_is_not_a_duplicate_and_a_fixed_ordinal_ends_the_warning() {
     let mut net = with_ordinals(&[Some(0), Some(1), Some(2)]);
     net.run(5 * SECOND);
     net.restart(1, config(2, 77, &[minute()]));
-    net.members[1].node.set_place(Some(1));
+    net.members[1].node.set_ordinal(Some(1));
     net.run(10 * SECOND);
     assert!((0..3).all(|member| reported(&net, member).is_empty()));
-    net.members[1].node.set_place(Some(2));
+    net.members[1].node.set_ordinal(Some(2));
     net.run(5 * SECOND);
     assert!((0..3).all(|member| reported(&net, member).len() == 1));
-    net.members[1].node.set_place(Some(1));
+    net.members[1].node.set_ordinal(Some(1));
     net.run(130 * SECOND);
     assert!(
         (0..3).all(|member| reported(&net, member).len() == 1),

@@ -1,7 +1,7 @@
 //! The expiry of key resets. spec: ord-15
 
 use gabion_node::limits::MAX_TOMBSTONES;
-use gabion_node::{Config, OrderError};
+use gabion_node::{Config, ControlError};
 
 use crate::net::{Net, SECOND, config, key, minute};
 
@@ -22,7 +22,7 @@ fn pair(seed: u64) -> Net {
     net
 }
 
-fn reset(net: &mut Net, number: u64) -> Result<(), OrderError> {
+fn reset(net: &mut Net, number: u64) -> Result<(), ControlError> {
     let now = net.clock(0);
     net.members[0].node.reset_keys(&[(0, key(number))], now)
 }
@@ -34,7 +34,7 @@ fn resets_expire_although_a_peer_keeps_replacing_its_node() {
     for number in 0..room {
         assert_eq!(reset(&mut net, number), Ok(()));
     }
-    assert_eq!(reset(&mut net, room), Err(OrderError::TooManyResets));
+    assert_eq!(reset(&mut net, room), Err(ControlError::TooManyResets));
     net.drain(0);
     // The epoch and its grace take two minutes, and the resets linger for a third.
     for session in 2..12 {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
 use gabion_node::ownership::{Event, Outgoing};
-use gabion_node::{Config, Effect, Input, LimiterSpec, Node, Note, Now, Slot, Tunables};
+use gabion_node::{Config, Effect, Input, Interval, LimiterSpec, Node, Note, Now, Tunables};
 use gabion_rule::Key;
 use gabion_wire::{FrameWriter, KeyRing, Message, Section, Status, decode};
 
@@ -268,9 +268,9 @@ impl Net {
                 } => {
                     let old = m.totals.insert((limiter, key, epoch), total).unwrap_or(0);
                     let evicts = m.node.stats().refused_full > 0 || m.node.is_retired();
-                    // A slot's total is not a sum; it only signals that a record has changed.
-                    let is_slot = Slot::of(epoch).is_some();
-                    assert!(total >= old || evicts || is_slot, "a remote total fell");
+                    // An interval's total is not a sum; it only signals that a record has changed.
+                    let is_interval = Interval::of(epoch).is_some();
+                    assert!(total >= old || evicts || is_interval, "a remote total fell");
                 }
                 Effect::ClockOffset { offset_ns, step } => {
                     m.offset_ns = offset_ns;

@@ -1,33 +1,35 @@
-//! Keeps a token bucket's debt over a change to wider slots, as after a reload to a lower rate.
+//! Keeps a token bucket's debt over a change to wider intervals, as after a reload to a lower rate.
 //!
 //! Members compute a bucket's *debt* (the tokens spent and not yet refilled) by *replaying* a
-//! history of all their hits. That history is kept in 16 *slots* of time, whose width follows the
-//! time that the bucket takes to refill. After a change to a lower rate, the narrow slots that
+//! history of all their hits. That history is kept in 16 *intervals*, whose width follows the time
+//! that the bucket takes to refill. After a change to a lower rate, the narrow intervals that
 //! caused a debt expire long before it is paid. A *checkpoint* (a recorded lower bound on the debt)
-//! can replace them, but is not enough. A checkpoint belongs to a slot, and a replay applies it
-//! after all hits of that slot, by taking the greater of the two debts. So further hits in the same
-//! slot do not add to it, and would be free for as long as the new, wide slot lasts.
+//! can replace them, but is not enough. A checkpoint belongs to an interval, and a replay applies
+//! it after all hits of that interval, by taking the greater of the two debts. So further hits in
+//! the same interval do not add to it, and would be free for as long as the new, wide interval
+//! lasts.
 //!
-//! So each member remembers such a debt as a [`Carry`], and adds the hits of the current wide slot
-//! to it. A second after that slot has ended, when those hits have replicated, it writes the sum as
-//! a checkpoint. A debt that no narrow slot has caused is left to the history.
+//! So each member remembers such a debt as a [`Carry`], and adds the hits of the current wide
+//! interval to it. A second after that interval has ended, when those hits have replicated, it
+//! writes the sum as a checkpoint. A debt that no narrow interval has caused is left to the
+//! history.
 //!
-//! For example, a key owes 100 hits, in slots that expire within seconds, and its rate drops to one
-//! hit an hour. The carry keeps the 100 after those slots have gone, and 5 further hits make 105.
-//! Each replay of a key reads its carry with `debt_ticks`, and then calls `update`.
+//! For example, a key owes 100 hits, in intervals that expire within seconds, and its rate drops to
+//! one hit an hour. The carry keeps the 100 after those intervals have gone, and 5 further hits
+//! make 105. Each replay of a key reads its carry with `debt_ticks`, and then calls `update`.
 //!
 //! Debts are in *ticks* of the bucket's clock, and one hit is `1 << tick_shift` ticks. A `tat` is
 //! the number of ticks from now until the bucket is full again. `replay.ticks` converts a time to
 //! ticks from now, whereas `replay.plan.ticks` gives the absolute reading of the bucket's clock.
 //!
 //! A `counter` is a rule and a key. A `Replay` has the bucket's settings and the present time, and
-//! its `series` has the width and rate of the slots that this member writes. A slot is *narrow* if
-//! it is narrower than those.
+//! its `series` has the width and rate of the intervals that this member writes. An interval is
+//! *narrow* if it is narrower than those.
 // defines: bkt-14
 
 use std::collections::BTreeMap;
 
-use gabion_node::{Renumbering, Slot};
+use gabion_node::{Interval, Renumbering};
 use gabion_rule::{Key, RuleIdx};
 
 use crate::replay::{Entry, Replay, is_of, sum_hits};
@@ -35,23 +37,23 @@ use crate::replay::{Entry, Replay, is_of, sum_hits};
 /// The interval between scans for expired carries, whose keys were not replayed in time.
 const EXPIRE_EVERY_NS: u64 = 10_000_000_000;
 
-/// One key's debt from narrow slots.
+/// One key's debt from narrow intervals.
 #[derive(Clone, Copy, Debug)]
 struct Carry {
-    /// The wide slot in which it was computed.
-    slot: Slot,
-    /// The time at which the bucket would be full without that slot's hits, on the bucket's own
+    /// The wide interval in which it was computed.
+    interval: Interval,
+    /// The time at which the bucket would be full without that interval's hits, on the bucket's own
     /// clock. Unlike a `tat` it is absolute, so it stays valid as time passes.
     full_at: i64,
-    /// When the first narrow slot expires. Until then the history is the better source.
+    /// When the first narrow interval expires. Until then the history is the better source.
     whole_until_ns: u64,
 }
 
 /// What a key's history lacks.
 #[derive(Default)]
 pub(super) struct Missing {
-    /// A slot that needs a checkpoint, with the `tat` after its hits, in ticks from now.
-    pub(super) checkpoint: Option<(Slot, i64)>,
+    /// An interval that needs a checkpoint, with the `tat` after its hits, in ticks from now.
+    pub(super) checkpoint: Option<(Interval, i64)>,
     /// When to look again.
     pub(super) wake_ns: Option<u64>,
 }
@@ -65,22 +67,23 @@ pub(super) struct Carried {
     expired_ns: u64,
 }
 
-/// When the hits of a slot are assumed to have reached every member: a second after its end.
-fn settled_ns(slot: Slot) -> u64 {
-    slot.after_ns(1) + 1_000_000_000
+/// When the hits of an interval are assumed to have reached every member: a second after its end.
+fn settled_ns(interval: Interval) -> u64 {
+    interval.after_ns(1) + 1_000_000_000
 }
 
-/// The ticks of the hits in the slots whose start `is_in` accepts. The history is net of refunds.
+/// The ticks of the hits in the intervals whose start `is_in` accepts. The history is net of
+/// refunds.
 ///
-/// Only slots of this member's width and rate count. Hits in other slots enter a carry only through
-/// the `tat` from which `update` computes it.
+/// Only intervals of this member's width and rate count. Hits in other intervals enter a carry only
+/// through the `tat` from which `update` computes it.
 fn charged(replay: &Replay<'_>, history: &[Entry], is_in: impl Fn(u64) -> bool) -> i64 {
     let ours = history.iter().filter(|entry| is_of(replay.series, entry));
-    sum_hits(ours.filter(|(slot, _)| is_in(slot.start_ns))) << replay.plan.tick_shift()
+    sum_hits(ours.filter(|(interval, _)| is_in(interval.start_ns))) << replay.plan.tick_shift()
 }
 
 impl Carry {
-    /// The carried debt as of now, plus the hits of the slots whose start `is_in` accepts.
+    /// The carried debt as of now, plus the hits of the intervals whose start `is_in` accepts.
     fn tat(&self, replay: &Replay<'_>, history: &[Entry], is_in: impl Fn(u64) -> bool) -> i64 {
         let now = replay.plan.ticks(replay.now_ns).cast_signed();
         self.full_at.wrapping_sub(now) + charged(replay, history, is_in)
@@ -96,7 +99,7 @@ impl Carried {
     }
 
     /// The ticks that a key owes by its carried debt. It is 0 if the key has no carry, or while the
-    /// history still has all the narrow slots.
+    /// history still has all the narrow intervals.
     pub(super) fn debt_ticks(
         &self,
         counter: (RuleIdx, Key),
@@ -105,7 +108,9 @@ impl Carried {
     ) -> u64 {
         match self.all.get(&counter) {
             Some(carry) if replay.now_ns >= carry.whole_until_ns => {
-                let tat = carry.tat(replay, history, |start_ns| start_ns >= carry.slot.start_ns);
+                let tat = carry.tat(replay, history, |start_ns| {
+                    start_ns >= carry.interval.start_ns
+                });
                 tat.max(0).unsigned_abs()
             }
             _ => 0,
@@ -113,7 +118,7 @@ impl Carried {
     }
 
     /// Updates a key's carried debt, and returns what the caller must add to the history. `tat` is
-    /// what the history and the carried debt give now, and `anchor` is the oldest slot that the
+    /// what the history and the carried debt give now, and `anchor` is the oldest interval that the
     /// history's debt depends on.
     pub(super) fn update(
         &mut self,
@@ -121,57 +126,64 @@ impl Carried {
         replay: &Replay<'_>,
         history: &[Entry],
         tat: i64,
-        anchor: Option<Slot>,
+        anchor: Option<Interval>,
     ) -> Missing {
         let mut missing = Missing::default();
         let known = self.all.get(&counter).copied();
-        // The wide slot is complete, so a checkpoint takes over.
-        if let Some(carry) = known.filter(|carry| replay.now_ns >= settled_ns(carry.slot)) {
+        // The wide interval is complete, so a checkpoint takes over.
+        if let Some(carry) = known.filter(|carry| replay.now_ns >= settled_ns(carry.interval)) {
             self.all.remove(&counter);
-            let tat = carry.tat(replay, history, |start_ns| start_ns == carry.slot.start_ns);
-            missing.checkpoint = Some((carry.slot, tat));
-            // Look again at once. Members that still write narrow slots make a new carry necessary.
+            let tat = carry.tat(replay, history, |start_ns| {
+                start_ns == carry.interval.start_ns
+            });
+            missing.checkpoint = Some((carry.interval, tat));
+            // Look again at once. Members that still write narrow intervals make a new carry
+            // necessary.
             missing.wake_ns = Some(replay.now_ns + 1);
             return missing;
         }
-        // A new carry considers only the narrow slots from the anchor on, since the debt of older
-        // slots is paid. A carry adds every hit of its wide slot in full, which is right only if
-        // the bucket has not been full since that slot began. If a carry were made for a paid debt,
-        // a peer's hit that arrives late would be charged although its token has refilled
-        // meanwhile.
+        // A new carry considers only the narrow intervals from the anchor on, since the debt of
+        // older intervals is paid. A carry adds every hit of its wide interval in full, which is
+        // right only if the bucket has not been full since that interval began. If a carry were
+        // made for a paid debt, a peer's hit that arrives late would be charged although its token
+        // has refilled meanwhile.
         //
         // The anchor says nothing about a debt that is carried already. In that case, or without an
-        // anchor, no narrow slot is ruled out.
+        // anchor, no narrow interval is ruled out.
         let since_ns = match (known, anchor) {
             (None, Some(anchor)) => anchor.start_ns,
             _ => 0,
         };
-        let narrow = history.iter().filter(|(slot, _)| {
-            slot.width_ns < replay.series.width_ns && slot.after_ns(1) > since_ns
+        let narrow = history.iter().filter(|(interval, _)| {
+            interval.width_ns < replay.series.width_ns && interval.after_ns(1) > since_ns
         });
-        // The time at which the first of those slots expires. Without any, nothing can be lost.
-        let Some(expiry_ns) = narrow.map(|(slot, _)| slot.after_ns(Slot::LIVE)).min() else {
+        // The time at which the first of those intervals expires. Without any, nothing can be lost.
+        let Some(expiry_ns) = narrow
+            .map(|(interval, _)| interval.after_ns(Interval::LIVE))
+            .min()
+        else {
             return missing;
         };
         if known.is_none() && tat <= replay.ticks(expiry_ns).max(0) {
-            // The debt is paid before the slots expire.
+            // The debt is paid before the intervals expire.
             return missing;
         }
-        // A carry is recomputed at each replay, but stays with the wide slot in which it began.
-        let slot = known.map_or(replay.series.at(replay.now_ns), |carry| carry.slot);
+        // A carry is recomputed at each replay, but stays with the wide interval in which it began.
+        let interval = known.map_or(replay.series.at(replay.now_ns), |carry| carry.interval);
         let now = replay.plan.ticks(replay.now_ns).cast_signed();
-        // The wide slot's hits are taken out here, because `Carry::tat` adds their latest sum.
+        // The wide interval's hits are taken out here, because `Carry::tat` adds their latest sum.
         let carry = Carry {
-            slot,
-            full_at: now
-                .wrapping_add(tat - charged(replay, history, |start_ns| start_ns >= slot.start_ns)),
+            interval,
+            full_at: now.wrapping_add(
+                tat - charged(replay, history, |start_ns| start_ns >= interval.start_ns),
+            ),
             whole_until_ns: expiry_ns.min(known.map_or(u64::MAX, |carry| carry.whole_until_ns)),
         };
         if known.is_none() {
             // The carry is only in this member's memory. A checkpoint now also preserves the debt
             // for members of earlier releases, over a restart, and in case the map is full.
-            missing.checkpoint = Some((slot, tat));
-            missing.wake_ns = Some(settled_ns(slot));
+            missing.checkpoint = Some((interval, tat));
+            missing.wake_ns = Some(settled_ns(interval));
         }
         if known.is_some() || self.all.len() < self.max {
             self.all.insert(counter, carry);
@@ -189,12 +201,12 @@ impl Carried {
         self.all.retain(|(rule, _), _| stay(*rule));
     }
 
-    /// Drops the debts whose slot has expired, since their key was not replayed in time.
+    /// Drops the debts whose interval has expired, since their key was not replayed in time.
     pub(super) fn expire(&mut self, now_ns: u64) {
         if now_ns.abs_diff(self.expired_ns) >= EXPIRE_EVERY_NS {
             self.expired_ns = now_ns;
             self.all
-                .retain(|_, carry| now_ns < carry.slot.after_ns(Slot::LIVE));
+                .retain(|_, carry| now_ns < carry.interval.after_ns(Interval::LIVE));
         }
     }
 }

@@ -6,15 +6,15 @@
 //! history whenever the row or the history has changed: it recomputes the debt, and raises the row
 //! to it.
 //!
-//! The history is all members' hits, grouped in *slots* of time, of which 16 are kept. Local hits
-//! join it when they are passed (*announced*) to the gossip node. A *checkpoint* is a further
-//! record, a lower bound on the debt after all hits up to the end of its slot. Checkpoints merge by
+//! The history is all members' hits, grouped in *intervals*, of which 16 are kept. Local hits join
+//! it when they are passed (*announced*) to the gossip node. A *checkpoint* is a further record, a
+//! lower bound on the debt after all hits up to the end of its interval. Checkpoints merge by
 //! maximum, so several members can write the same one. One is written
 //!
 //! - when a row owes more than its history shows ([`Buckets::replay_key`]), which keys with refunds
 //!   work out differently ([`Buckets::add_to_refunded_debt`]),
-//! - before the slots that a debt depends on expire ([`Buckets::keep_debt`]),
-//! - when a lower rate has made the slots wider ([`Buckets::carry_debt`]), and
+//! - before the intervals that a debt depends on expire ([`Buckets::keep_debt`]),
+//! - when a lower rate has made the intervals wider ([`Buckets::carry_debt`]), and
 //! - when a key begins a new plan with the debt of its old one ([`Buckets::absorb_seed`]).
 //!
 //! Debts are in *ticks* of the bucket's clock, and a `tat` is the number of ticks from now until
@@ -23,9 +23,9 @@
 //! *Refunds* are hits that are given back. They are recorded under a second key, `key.refunds()`,
 //! and `gather` subtracts them. Every replay subtracts them from checkpoints too, so a debt that
 //! already allows for refunds is written as a `gross_checkpoint`, which adds them back. A bucket's
-//! `series` has the width and rate of the slots that this member writes.
+//! `series` has the width and rate of the intervals that this member writes.
 
-use gabion_node::{Node, Record, Slot};
+use gabion_node::{Interval, Node, Record};
 use gabion_rule::own_limits::buckets::{SEED_HITS, seeded_by};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::DirtyRow;
@@ -35,18 +35,19 @@ use crate::counters::Counters;
 use crate::rates::is_marker;
 use crate::replay::{Refill, Replay, Replayed, cancel, date_ns, order, sum_hits};
 
-/// After this many slots, which is at least a second, a slot's hits are assumed to have replicated.
-const SETTLED_SLOTS: u32 = 5;
-/// Debt that depends on a slot this old gets a checkpoint ...
-const RENEW_SLOTS: u32 = 11;
-/// ... if it would last until the slot is this old, shortly before it expires.
-const OUTLIVE_SLOTS: u32 = Slot::LIVE - 2;
+/// After this many intervals, which is at least a second, an interval's hits are assumed to have
+/// replicated.
+const SETTLED_INTERVALS: u32 = 5;
+/// Debt that depends on an interval this old gets a checkpoint ...
+const RENEW_INTERVALS: u32 = 11;
+/// ... if it would last until the interval is this old, shortly before it expires.
+const OUTLIVE_INTERVALS: u32 = Interval::LIVE - 2;
 
 /// What a key owes by its history.
 pub(super) struct Debt {
     /// The greater of `replayed` and what is carried over a change of rate.
     pub(super) ticks: u64,
-    /// The `tat` by the history alone, and the oldest slot that it depends on (its *anchor*).
+    /// The `tat` by the history alone, and the oldest interval that it depends on (its *anchor*).
     replayed: Replayed,
     /// The rates at which `replayed` has refilled.
     refill: Refill,
@@ -60,18 +61,18 @@ impl Buckets {
     /// were just announced and its debt is current. With `may_lower`, refunds can lower the row.
     ///
     /// A row can owe more than its history shows. That happens after a reload, and when the bucket
-    /// refilled between the hits of one slot, since a replay dates them all at the first. If the
-    /// difference is over 1% of the burst and an eighth of a hit, the row's debt is published as a
-    /// checkpoint of the current slot. Hits that other members admit at the same moment can then be
-    /// missed, up to what refills in one slot.
+    /// refilled between the hits of one interval, since a replay dates them all at the first. If
+    /// the difference is over 1% of the burst and an eighth of a hit, the row's debt is published
+    /// as a checkpoint of the current interval. Hits that other members admit at the same moment
+    /// can then be missed, up to what refills in one interval.
     ///
     /// A row can also owe too much, if an earlier (*outdated*) replay lacked a change of rate. It
     /// is then lowered. The row of a key with refunds gives no checkpoint here, since it may lack a
     /// peer's refund. A *marker* key has no debt, and only records when the rule's rate changed.
     ///
-    /// A debt that outlasts 11 slots also gets a coarse checkpoint in the bucket's long slots, if
-    /// it has any, so that it survives a partition or a full restart (spec: bkt-11). Long slots are
-    /// wider, and so expire later.
+    /// A debt that outlasts 11 intervals also gets a coarse checkpoint in the bucket's long
+    /// intervals, if it has any, so that it survives a partition or a full restart (spec: bkt-11).
+    /// Long intervals are wider, and so expire later.
     ///
     /// `postpone` defers the replay while a starting member has only part of the history. The
     /// table's *level* is the row's debt, and merging a level of 0 only reads it. `announced` lets
@@ -127,23 +128,28 @@ impl Buckets {
         self.carry_debt(m, rule, key, &replay, debt, replayed.anchor);
         // The row owes more than its history shows.
         if let Some(level) = level.filter(|level| own_row && level.debt_ticks > debt + tolerance) {
-            let slot = series.at(level.through_ns);
+            let interval = series.at(level.through_ns);
             let tat = level.debt_ticks as i64;
-            let checkpoint = replay.checkpoint(slot, tat);
-            m.node.record(rule, key, slot, checkpoint, m.now);
+            let checkpoint = replay.checkpoint(interval, tat);
+            m.node.record(rule, key, interval, checkpoint, m.now);
             if replayed.debt_ticks() == 0 {
                 replayed = Replayed {
                     tat,
-                    anchor: Some(slot),
+                    anchor: Some(interval),
                 };
             }
         }
         let debt = level.map_or(debt, |level| level.debt_ticks);
-        let lasts_long = own_row && debt > plan.ticks(series.after_ns(RENEW_SLOTS));
+        let lasts_long = own_row && debt > plan.ticks(series.after_ns(RENEW_INTERVALS));
         if lasts_long && let Some(long) = long {
-            let slot = long.at(now_ns);
-            m.node
-                .record(rule, key, slot, replay.coarse_checkpoint(slot, debt), m.now);
+            let interval = long.at(now_ns);
+            m.node.record(
+                rule,
+                key,
+                interval,
+                replay.coarse_checkpoint(interval, debt),
+                m.now,
+            );
         }
         let used = debt.div_ceil(1 << plan.tick_shift());
         self.saw_half_used |= used >= u64::from(plan.burst() / 2);
@@ -185,17 +191,18 @@ impl Buckets {
     }
 
     /// Collects a key's history in order, and subtracts its refunds. A member whose clock is ahead
-    /// can send records for a future slot. Those are left out, and a timer replays the key later.
-    fn gather(&mut self, node: &Node, rule: RuleIdx, key: Key, current: Slot, now_ns: u64) {
+    /// can send records for a future interval. Those are left out, and a timer replays the key
+    /// later.
+    fn gather(&mut self, node: &Node, rule: RuleIdx, key: Key, current: Interval, now_ns: u64) {
         self.history.clear();
         let mut early = false;
-        node.each_record(rule, key, &mut |slot, record| {
+        node.each_record(rule, key, &mut |interval, record| {
             let due = match record {
                 Record::Hits { first_ns, .. } => first_ns < current.after_ns(1),
-                Record::Checkpoint(_) => slot.start_ns <= now_ns,
+                Record::Checkpoint(_) => interval.start_ns <= now_ns,
             };
             if due {
-                self.history.push((slot, record));
+                self.history.push((interval, record));
             } else {
                 early = true;
             }
@@ -206,9 +213,9 @@ impl Buckets {
         }
         self.refunds.clear();
         if self.has_refunds(rule) && !self.history.is_empty() {
-            node.each_record(rule, key.refunds(), &mut |slot, record| {
+            node.each_record(rule, key.refunds(), &mut |interval, record| {
                 if matches!(record, Record::Hits { .. }) {
-                    self.refunds.push((slot, record));
+                    self.refunds.push((interval, record));
                 }
             });
             self.refunds.sort_unstable_by_key(order);
@@ -216,7 +223,7 @@ impl Buckets {
         }
     }
 
-    /// Keeps a `debt` that would expire with slots narrower than this member's. spec: bkt-14
+    /// Keeps a `debt` that would expire with intervals narrower than this member's. spec: bkt-14
     fn carry_debt<T: ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -224,12 +231,12 @@ impl Buckets {
         key: Key,
         replay: &Replay<'_>,
         debt: u64,
-        anchor: Option<Slot>,
+        anchor: Option<Interval>,
     ) {
         // While a starting member catches up (`holds_keys`), the history may be incomplete. So a
-        // key with narrow slots is set aside, and replayed again later.
+        // key with narrow intervals is set aside, and replayed again later.
         if self.catch_up.holds_keys(m.node) {
-            let mut widths = self.history.iter().map(|(slot, _)| slot.width_ns);
+            let mut widths = self.history.iter().map(|(interval, _)| interval.width_ns);
             if widths.any(|width_ns| width_ns < replay.series.width_ns) {
                 self.hold(rule, key);
             }
@@ -239,22 +246,22 @@ impl Buckets {
         let missing = self
             .carried
             .update((rule, key), replay, &self.history, tat, anchor);
-        if let Some((slot, tat)) = missing.checkpoint {
-            let checkpoint = replay.gross_checkpoint(slot, tat, &self.refunds);
-            m.node.record(rule, key, slot, checkpoint, m.now);
+        if let Some((interval, tat)) = missing.checkpoint {
+            let checkpoint = replay.gross_checkpoint(interval, tat, &self.refunds);
+            m.node.record(rule, key, interval, checkpoint, m.now);
         }
         if let Some(at_ns) = missing.wake_ns {
             self.wake(at_ns, rule, key);
         }
     }
 
-    /// Writes a checkpoint before the slots that a debt depends on expire, or sets a timer for
-    /// that. The *anchor* is the oldest such slot. Once it is 11 slots old, the debt as of 5 slots
-    /// ago becomes the checkpoint and the new anchor. Newer hits may not have replicated yet, and
-    /// they add to it. spec: bkt-5
+    /// Writes a checkpoint before the intervals that a debt depends on expire, or sets a timer for
+    /// that. The *anchor* is the oldest such interval. Once it is 11 intervals old, the debt as of
+    /// 5 intervals ago becomes the checkpoint and the new anchor. Newer hits may not have
+    /// replicated yet, and they add to it. spec: bkt-5
     ///
-    /// Hits that arrive after their slot has expired are forgiven, which bounds the debt after a
-    /// partition.
+    /// Hits that arrive after their interval has expired are forgiven, which bounds the debt after
+    /// a partition.
     fn keep_debt<T: ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -266,20 +273,20 @@ impl Buckets {
         let Some(mut anchor) = replayed.anchor else {
             return;
         };
-        // `carry_debt` keeps the debts of narrower slots.
+        // `carry_debt` keeps the debts of narrower intervals.
         let is_carried = anchor.width_ns < replay.series.width_ns;
         if is_carried || !outlives(replay, replayed, anchor) {
             return;
         }
-        if replay.now_ns >= anchor.after_ns(RENEW_SLOTS) {
+        if replay.now_ns >= anchor.after_ns(RENEW_INTERVALS) {
             // A starting member waits for the whole history, unless the debt would be lost.
-            let is_last_call = replay.now_ns >= anchor.after_ns(OUTLIVE_SLOTS);
+            let is_last_call = replay.now_ns >= anchor.after_ns(OUTLIVE_INTERVALS);
             if self.catch_up.holds_keys(m.node) && !is_last_call {
                 return self.wake(anchor.at(replay.now_ns).after_ns(1), rule, key);
             }
             anchor = replay
                 .series
-                .at(replay.now_ns - replay.series.after_ns(SETTLED_SLOTS));
+                .at(replay.now_ns - replay.series.after_ns(SETTLED_INTERVALS));
             let settled = self.history.iter();
             let settled = settled.take_while(|entry| order(entry) < anchor.after_ns(1));
             let checkpoint =
@@ -287,7 +294,7 @@ impl Buckets {
             m.node.record(rule, key, anchor, checkpoint, m.now);
         }
         if outlives(replay, replayed, anchor) {
-            self.wake(anchor.after_ns(RENEW_SLOTS), rule, key);
+            self.wake(anchor.after_ns(RENEW_INTERVALS), rule, key);
         }
     }
 
@@ -312,10 +319,10 @@ impl Buckets {
     /// Writes a checkpoint for a key with refunds, if `hits`, which were just recorded, have not
     /// added to the debt that the history gave `before`.
     ///
-    /// Hits add to a checkpoint only once its slot has ended, so until then each hit needs a new
-    /// one. Other keys take that from their row. But the row of a refunded key may have yet to be
-    /// lowered by a peer's refund. Its checkpoint is therefore `before` plus the new hits, and at
-    /// most the row's debt. The tolerance of 1% does not apply.
+    /// Hits add to a checkpoint only once its interval has ended, so until then each hit needs a
+    /// new one. Other keys take that from their row. But the row of a refunded key may have yet to
+    /// be lowered by a peer's refund. Its checkpoint is therefore `before` plus the new hits, and
+    /// at most the row's debt. The tolerance of 1% does not apply.
     pub(super) fn add_to_refunded_debt<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -338,11 +345,11 @@ impl Buckets {
         // because the difference is lost: the next hit starts from the history again.
         let least_ticks = (1 << bucket.plan.tick_shift()) / 8;
         if owed > shown.ticks + least_ticks {
-            // `through_ns` is in the latest slot whose hits the row's debt can include.
-            let slot = bucket.series.at(level.through_ns);
+            // `through_ns` is in the latest interval whose hits the row's debt can include.
+            let interval = bucket.series.at(level.through_ns);
             let replay = bucket.replay(&shown.refill, now_ns);
-            let checkpoint = replay.gross_checkpoint(slot, owed.cast_signed(), &self.refunds);
-            m.node.record(rule, key, slot, checkpoint, m.now);
+            let checkpoint = replay.gross_checkpoint(interval, owed.cast_signed(), &self.refunds);
+            m.node.record(rule, key, interval, checkpoint, m.now);
         }
     }
 
@@ -350,9 +357,9 @@ impl Buckets {
     ///
     /// When a key changes its plan (tier), the new plan's row begins with the hits that the key
     /// owes. The request that does this leaves the same debt in a seed, a row under a derived key.
-    /// That debt becomes a checkpoint of the slot before the change. Checkpoints merge by maximum
-    /// and precede the next slot's hits, so the debt counts once however many members bring it
-    /// over, and all later hits add to it. spec: bkt-16
+    /// That debt becomes a checkpoint of the interval before the change. Checkpoints merge by
+    /// maximum and precede the next interval's hits, so the debt counts once however many members
+    /// bring it over, and all later hits add to it. spec: bkt-16
     pub(super) fn absorb_seed<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -363,7 +370,10 @@ impl Buckets {
         };
         let rule = seed.rule;
         // A finished seed has the reserved count `SEED_HITS`, dated at the change of plan.
-        let seeded = seed.slots().filter(|(_, hits)| *hits == SEED_HITS).max();
+        let seeded = seed
+            .intervals()
+            .filter(|(_, hits)| *hits == SEED_HITS)
+            .max();
         let (Some((seeded_ns, _)), Some(&bucket)) = (seeded, self.rules.get(&rule)) else {
             return false;
         };
@@ -374,14 +384,15 @@ impl Buckets {
         if ticks == 0 {
             return true;
         }
-        let slot = bucket.series.at(seeded_ns);
+        let interval = bucket.series.at(seeded_ns);
         let refill = self.debt(m, &bucket, rule, key).refill;
-        // The key may have had this plan earlier in the slot. The seed includes those hits, and a
-        // replay adds them after the checkpoint, so they are subtracted here.
+        // The key may have had this plan earlier in the interval. The seed includes those hits, and
+        // a replay adds them after the checkpoint, so they are subtracted here.
         let history = self.history.iter();
-        let earlier = history.filter(|entry| (slot.start_ns..seeded_ns).contains(&date_ns(entry)));
+        let earlier =
+            history.filter(|entry| (interval.start_ns..seeded_ns).contains(&date_ns(entry)));
         let tat = ticks.cast_signed() - (sum_hits(earlier) << bucket.plan.tick_shift());
-        let before = slot.at(slot.start_ns.saturating_sub(1));
+        let before = interval.at(interval.start_ns.saturating_sub(1));
         let replay = bucket.replay(&refill, now_ns);
         let checkpoint = replay.gross_checkpoint(before, tat, &self.refunds);
         m.node.record(rule, key, before, checkpoint, m.now);
@@ -390,7 +401,7 @@ impl Buckets {
     }
 }
 
-/// Whether a debt lasts until `slot` is about to expire.
-fn outlives(replay: &Replay<'_>, replayed: Replayed, slot: Slot) -> bool {
-    replayed.tat > replay.ticks(slot.after_ns(OUTLIVE_SLOTS)).max(0)
+/// Whether a debt lasts until `interval` is about to expire.
+fn outlives(replay: &Replay<'_>, replayed: Replayed, interval: Interval) -> bool {
+    replayed.tat > replay.ticks(interval.after_ns(OUTLIVE_INTERVALS)).max(0)
 }

@@ -4,15 +4,15 @@
 //! in the key's *row* of the counter table. After local hits, the gossip thread passes
 //! (*announces*) them to the gossip node, and normally *replays* the key: it computes the debt from
 //! all members' hits, and records a *checkpoint* if the row owes more. That is costly, since it
-//! looks the key up in every time slot of the history.
+//! looks the key up in every interval of the history.
 //!
 //! Most rows belong to a client within its rate, whose only debt is from the hits that it has just
 //! made. For such a *lone* row, a replay would change nothing.
 //!
-//! Local hits therefore cause no replay if those of the latest slot explain the row's debt, within
-//! the tolerance for checkpoints, and that debt is below half the burst and four slots' refill.
-//! They do cause one if the row is new, if its rule has refunds, or if a replay has given the row a
-//! debt since the last turn that collected all hits.
+//! Local hits therefore cause no replay if those of the latest interval explain the row's debt,
+//! within the tolerance for checkpoints, and that debt is below half the burst and four intervals'
+//! refill. They do cause one if the row is new, if its rule has refunds, or if a replay has given
+//! the row a debt since the last turn that collected all hits.
 // defines: bkt-18
 
 use gabion_rule::Key;
@@ -74,16 +74,17 @@ impl Buckets {
         let bucket = self.rules.get(&rule)?;
         let plan = &bucket.plan;
         let now_ns = m.now.cluster_ns;
-        // The row's latest slot: the time of its first local hit, and the number of hits.
-        let (first_ns, hits) = row.slots().max()?;
+        // The row's latest interval: the time of its first local hit, and the number of hits.
+        let (first_ns, hits) = row.intervals().max()?;
         let refilled = plan.ticks(now_ns.checked_sub(first_ns)?);
-        // What the hits of the latest slot would owe on their own.
+        // What the hits of the latest interval would owe on their own.
         let own = (u64::from(hits) << plan.tick_shift()).saturating_sub(refilled);
         // Merging a debt of 0 changes nothing, and returns the row's debt.
         let debt = m.table.merge_level(rule, key, 0, now_ns)?.debt_ticks;
         let used = debt.div_ceil(1 << plan.tick_shift());
         let is_explained = debt.abs_diff(own) <= bucket.tolerance_ticks();
-        // So small a debt is paid long before its slot expires, and needs no checkpoint to last.
+        // So small a debt is paid long before its interval expires, and needs no checkpoint to
+        // last.
         let is_small =
             debt <= plan.ticks(bucket.series.after_ns(4)) && used < u64::from(plan.burst() / 2);
         (is_explained && is_small).then_some(used)
@@ -100,8 +101,8 @@ impl Buckets {
         // The row was visited before under this key, so it has not started from zero again.
         self.absorb(m, row, false);
         if used > 0 {
-            let slot = self.rules[&row.rule].series.at(m.now.cluster_ns);
-            m.node.reconsider(row.rule, row.key, slot, used);
+            let interval = self.rules[&row.rule].series.at(m.now.cluster_ns);
+            m.node.reconsider(row.rule, row.key, interval, used);
         }
     }
 }

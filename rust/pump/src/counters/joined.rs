@@ -4,7 +4,7 @@
 //! shared memory *zone*, but one pump and one node serve all of them. [`Joined`] numbers their
 //! rules and their rows consecutively: with tables of 2 and 3 rules, rule 3 is the second table's
 //! rule 1. The *scrub*, the pump's periodic scan, visits them as one sequence of row positions
-//! (*slots*).
+//! (*lines*).
 //!
 //! Each run of the pump reads a limited number of changed (*dirty*) rows. Each table gets an equal
 //! part of that budget, and may use what the others leave, so a busy zone cannot starve a quiet
@@ -32,7 +32,7 @@ struct Part<M: Mem> {
     first: RuleIdx,
     /// How many rules it has.
     rules: RuleIdx,
-    /// How many slots it has, whether or not they hold a row.
+    /// How many lines it has, whether or not they hold a row.
     rows: u64,
 }
 
@@ -59,7 +59,7 @@ impl<M: Mem> Joined<M> {
             if rules == 0 {
                 continue;
             }
-            let rows = table.slots();
+            let rows = table.line_count();
             parts.push(Part {
                 table,
                 position,
@@ -103,13 +103,13 @@ impl<M: Mem> Joined<M> {
         }
     }
 
-    /// The table that holds a slot of the joint sequence, and the slot's number there.
-    fn part_at(&self, mut slot: u64) -> Option<(&Part<M>, u64)> {
+    /// The table that holds a line of the joint sequence, and the line's number there.
+    fn part_at(&self, mut line: u64) -> Option<(&Part<M>, u64)> {
         for part in &self.parts {
-            if slot < part.rows {
-                return Some((part, slot));
+            if line < part.rows {
+                return Some((part, line));
             }
-            slot -= part.rows;
+            line -= part.rows;
         }
         None
     }
@@ -127,10 +127,10 @@ impl<M: Mem> Counters for Joined<M> {
     // The methods that concern one rule forward to that rule's table.
     delegate_by_rule!(Self::part_of);
 
-    /// All rules of one table share its slots, so the *pool* is named by the table's first rule.
+    /// All rules of one table share its lines, so the *pool* is named by the table's first rule.
     fn pool(&self, rule: RuleIdx) -> (RuleIdx, u64) {
         self.part_of(rule)
-            .map_or((rule, 0), |(table, r)| (rule - r, table.slots()))
+            .map_or((rule, 0), |(table, r)| (rule - r, table.line_count()))
     }
 
     fn drain_dirty(&self, budget: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) -> usize {
@@ -176,18 +176,18 @@ impl<M: Mem> Counters for Joined<M> {
         }
     }
 
-    /// Adjusts rows after a backward clock step. Unlike the scrub's cursor, `slots` is not in the
+    /// Adjusts rows after a backward clock step. Unlike the scrub's cursor, `lines` is not in the
     /// joint sequence: the same range is visited in every table.
     fn rewind(
         &self,
-        slots: Range<usize>,
+        lines: Range<usize>,
         by_ns: u64,
         now_ns: u64,
         f: &mut dyn FnMut(RuleIdx, Key),
     ) {
         for part in &self.parts {
             part.table
-                .rewind(slots.clone(), by_ns, now_ns, &mut |rule, key| {
+                .rewind(lines.clone(), by_ns, now_ns, &mut |rule, key| {
                     f(part.first + rule, key);
                 });
         }

@@ -97,7 +97,7 @@ fn the_scrub_visits_every_row_of_every_table_once_a_pass() {
         hit(&tables[0], 1, key);
         hit(&tables[1], 0, key);
     }
-    let total: u64 = tables.iter().map(|table| table.slots()).sum();
+    let total: u64 = tables.iter().map(|table| table.line_count()).sum();
     for step in [1, 17, 100_000] {
         let (mut cursor, mut seen, mut visited) = (total - 3, BTreeMap::new(), 0);
         while visited < total {

@@ -71,7 +71,7 @@ struct Reports {
 }
 
 /// A token bucket's exact history since its first open grant. The replicated history dates all hits
-/// of a time slot at the first one. It thus assumes too much refill, and would let a burst overdraw
+/// of an interval at the first one. It thus assumes too much refill, and would let a burst overdraw
 /// the bucket.
 #[derive(Debug)]
 struct Debt {

@@ -14,7 +14,7 @@
 //! the limit. A row *keeps* the live epochs, and in some fixed windows also the previous period,
 //! for usage exports.
 
-use gabion_node::{Effect, LOSS_MARK, Node, Slot};
+use gabion_node::{Effect, Interval, LOSS_MARK, Node};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::{Loss, Publish};
 
@@ -118,8 +118,8 @@ impl Pump {
                     if key == Key::REFUND_MARK {
                         self.expect_refunds(table, limiter);
                     }
-                    match Slot::of(epoch) {
-                        // The epoch encodes a time slot of a token bucket's history.
+                    match Interval::of(epoch) {
+                        // The epoch encodes an interval of a token bucket's history.
                         Some(_) => self.buckets.receive(m, limiter, key),
                         None => self.publish(m, limiter, key, epoch, total),
                     }

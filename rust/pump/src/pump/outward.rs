@@ -105,7 +105,7 @@ impl Pump {
         });
         for batch in lone.chunks(limits::PREFETCH_ROWS) {
             let counters = batch.iter().map(|(row, _)| (row.rule, row.key));
-            // A token bucket's row holds the hits of two time slots, so only those are prefetched.
+            // A token bucket's row holds the hits of two intervals, so only those are prefetched.
             in_runs(counters, |rule, keys| m.node.prefetch_newest(rule, keys, 2));
             for (row, used) in batch {
                 self.buckets.absorb_lone(m, row, *used);

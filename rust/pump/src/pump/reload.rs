@@ -86,10 +86,10 @@ impl Pump {
         };
         let renumbering = node.reload(settings, now);
         // Under `pace: strict`, the limit is divided among a fixed number of members, each of which
-        // is configured with its own number (its ordinal, or `place`). The node announces that
+        // is configured with its own number (its ordinal, or `ordinal`). The node announces that
         // number to peers.
         let mut pacings = reload.rules.iter().map(|rule| rule.plan.pacing());
-        node.set_place(pacings.find_map(|pacing| pacing.place()));
+        node.set_ordinal(pacings.find_map(|pacing| pacing.ordinal()));
         self.tunables = reload.tunables;
         self.members_hint = reload.members_hint;
         let changed = self.renumber(reload.rules, &renumbering);
@@ -189,15 +189,19 @@ impl Pump {
 }
 
 /// Whether a copied row still holds the rule's local hits, which the node has already. A token
-/// bucket keeps those per slot of time, and they are copied only into slots of the same rate and
+/// bucket keeps those per interval, and they are copied only into intervals of the same rate and
 /// width. spec: bkt-7
 fn keeps_local_counts(old: &RulePlan, new: &RulePlan) -> bool {
-    slot_settings(old) == slot_settings(new)
+    interval_settings(old) == interval_settings(new)
 }
 
-/// The rate, the ticks per hit and the slot width, which give the hits in a token bucket's slots
-/// their meaning. `None` for a window.
-fn slot_settings(rule: &RulePlan) -> Option<impl PartialEq + use<>> {
+/// The rate, the ticks per hit and the interval width, which give the hits in a token bucket's
+/// intervals their meaning. `None` for a window.
+fn interval_settings(rule: &RulePlan) -> Option<impl PartialEq + use<>> {
     let plan = rule.plan.as_bucket()?;
-    Some((plan.rate(), plan.tick_shift(), plan.in_slots().epoch_ns()))
+    Some((
+        plan.rate(),
+        plan.tick_shift(),
+        plan.in_intervals().epoch_ns(),
+    ))
 }

@@ -19,12 +19,12 @@
 //! Each rebuild has a number, which the table records. The bases are saved under that number with
 //! the node's state, for the next pump (spec: pmp-16).
 //!
-//! A window counts hits per *epoch* (time bucket). A token bucket has a history of hits per *slot*
-//! of time instead, from which a *replay* computes its debt. A *checkpoint* is a record in that
-//! history that gives a lower bound on the debt.
+//! A window counts hits per *epoch* (time bucket). A token bucket has a history of hits per
+//! *interval* of time instead, from which a *replay* computes its debt. A *checkpoint* is a record
+//! in that history that gives a lower bound on the debt.
 // defines: ord-13
 
-use gabion_node::{Base, Node, Now, Slot};
+use gabion_node::{Base, Interval, Node, Now};
 use gabion_rule::{Key, RuleIdx};
 use gabion_table::{DirtyRow, Publish};
 
@@ -115,7 +115,8 @@ impl Pump {
             }
             self.absorb_all(m, &last);
         }
-        // The pairs of epoch and base to save: first a token bucket's current slot, if it is one.
+        // The pairs of epoch and base to save: first a token bucket's current interval, if it is
+        // one.
         let mut bases = Vec::from_iter(self.buckets.rebase(m, rule, key, &rows));
         for epoch in self.rules[usize::from(rule)].kept(m.now.cluster_ns) {
             let holds_own = rows.iter().any(|row| {
@@ -227,9 +228,9 @@ impl Pump {
             }
             // The node saves the base again, for the pump after this one.
             m.node.keep_base(base);
-            // A token bucket's base is for a time slot, and a window's for an epoch.
-            if let Some(slot) = Slot::of(epoch) {
-                self.buckets.restore_base(limiter, key, slot, count);
+            // A token bucket's base is for an interval, and a window's for an epoch.
+            if let Some(interval) = Interval::of(epoch) {
+                self.buckets.restore_base(limiter, key, interval, count);
             } else if count > self.bases.get(limiter, epoch, key) {
                 self.bases.set(limiter, epoch, key, count);
                 let remote = m.node.remote_total(limiter, key, epoch);
@@ -261,8 +262,8 @@ pub(super) fn export<T: Counters + ?Sized>(
         .table
         .export_key(rule, key, m.now.cluster_ns, &mut |row| rows.push(row));
     // The hits in a table that a reload has replaced are relayed to the new table. Under a new rate
-    // they go into other slots of the bucket's history, so announcing them here too would double
-    // them. The reload may come during the read, so this is checked after it. spec: pmp-17
+    // they go into other intervals of the bucket's history, so announcing them here too would
+    // double them. The reload may come during the read, so this is checked after it. spec: pmp-17
     if m.table.is_superseded() {
         rows.retain(|row| !row.is_bucket());
     }

@@ -112,8 +112,8 @@ fn a_refund_that_arrived_before_the_mark_counts_after_a_local_refund() {
     assert!(pair.members[1].hit(1, 600));
     pair.run(SECOND);
     let (now, peer) = (pair.members[1].now(), &mut pair.members[1].node);
-    let mut slots = Vec::new();
-    peer.each_record(0, key(1), &mut |slot, _| slots.push(slot));
+    let mut intervals = Vec::new();
+    peer.each_record(0, key(1), &mut |interval, _| intervals.push(interval));
     let unmarked = Record::Hits {
         hits: 500,
         first_ns: now.cluster_ns,
@@ -121,7 +121,7 @@ fn a_refund_that_arrived_before_the_mark_counts_after_a_local_refund() {
     peer.record(
         0,
         key(1).refunds(),
-        slots[0].at(now.cluster_ns),
+        intervals[0].at(now.cluster_ns),
         unmarked,
         now,
     );

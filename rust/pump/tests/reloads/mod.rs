@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use gabion_admit::{GcraPlan, Plan};
-use gabion_node::{Count, Progress, Record, Slot};
+use gabion_node::{Count, Interval, Progress, Record};
 use gabion_pump::{Pump, Tunables};
 use gabion_table::{SubSpec, Table, carry};
 use gabion_wire::Tombstone;
@@ -273,12 +273,12 @@ fn a_bucket_refills_at_the_rate_of_each_period() {
 
 // spec: pmp-12
 #[test]
-fn hits_at_a_rate_that_returns_within_a_slot_are_all_announced() {
+fn hits_at_a_rate_that_returns_within_an_interval_are_all_announced() {
     let mut trial = Trial::new(1);
     trial.hit(0, 150);
     trial.change_rate(2);
     trial.change_rate(1);
-    // It voids this slot's checkpoints, which would make up for missing hits.
+    // It voids this interval's checkpoints, which would make up for missing hits.
     trial.reset(1);
     trial.hit(0, 50);
     trial.change_rate(2);
@@ -305,15 +305,15 @@ fn a_new_member_charges_nothing_for_the_part_of_a_history_that_comes_first() {
     // Their counts separate key 1 from the marker.
     for n in 2..5_000 {
         let member = &mut trial.pair.members[0];
-        let slot = Slot {
+        let interval = Interval {
             start_ns: 0,
             width_ns: 16_384 * MS,
             rate: 1,
         };
-        let (slot, now) = (slot.at(member.at_ns), member.now());
+        let (interval, now) = (interval.at(member.at_ns), member.now());
         member
             .node
-            .record(0, key(n), slot, Record::Checkpoint(1), now);
+            .record(0, key(n), interval, Record::Checkpoint(1), now);
     }
     trial.change_rate(4);
     trial.run(3 * SECOND);
@@ -346,7 +346,7 @@ fn inherited_rows_follow_their_peers_during_a_long_catch_up() {
 
 // spec: bkt-12
 #[test]
-fn hits_after_a_faster_period_of_the_same_slot_reach_the_other_member() {
+fn hits_after_a_faster_period_of_the_same_interval_reach_the_other_member() {
     let mut trial = Trial::new(1);
     trial.hit(0, 10);
     trial.change_rate(1_000);
@@ -358,7 +358,7 @@ fn hits_after_a_faster_period_of_the_same_slot_reach_the_other_member() {
 // spec: bkt-5, bkt-12
 #[test]
 fn a_debt_keeps_its_credit_when_the_records_of_the_rates_expire() {
-    // Slots are 512 ms wide at this rate, and are kept for about 8 s.
+    // Intervals are 512 ms wide at this rate, and are kept for about 8 s.
     let mut trial = Trial::new(40);
     trial.tolerance = 3.0;
     trial.hit(0, 150);
@@ -372,10 +372,10 @@ fn a_debt_keeps_its_credit_when_the_records_of_the_rates_expire() {
 
 // spec: bkt-7, bkt-14, bud-7
 #[test]
-fn a_lowered_rate_holds_from_its_change_until_the_old_slots_are_long_gone() {
+fn a_lowered_rate_holds_from_its_change_until_the_old_intervals_are_long_gone() {
     for (is_in_place, refunded) in [(true, 0), (true, 2), (false, 0), (false, 2)] {
         println!("in place: {is_in_place}, refunded: {refunded}");
-        // Slots are 512 ms wide at the first rate, and 16 s at the second.
+        // Intervals are 512 ms wide at the first rate, and 16 s at the second.
         let mut trial = Trial::new(50);
         trial.tolerance = 2.5;
         trial.hit(0, 150);
@@ -434,7 +434,7 @@ fn any_sequence_of_operations_leaves_the_debt_of_an_ideal_bucket() {
                 9 => trial.replace(at),
                 _ => trial.run(u64::from(below(3_000)) * MS),
             }
-            // After a reset, checkpoints may be void for a slot. spec: ord-14
+            // After a reset, checkpoints may be void for an interval. spec: ord-14
             was_reset |= operation == 8;
             trial.agree(if was_reset { f64::from(BURST / 8) } else { 2.0 });
         }

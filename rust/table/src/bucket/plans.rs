@@ -65,7 +65,7 @@ impl<M: Mem> Table<M> {
                     // Bits 31 and 63 flag the two tags of a word; `>> 5` makes them 0 and 1.
                     let way = word * 2 + (hits.trailing_zeros() >> 5) as usize;
                     hits &= hits - 1;
-                    let row = self.live_row(&sub.pool, sub.pool.slot(set, way));
+                    let row = self.live_row(&sub.pool, sub.pool.line_index(set, way));
                     let Some(Row {
                         key: marker, spot, ..
                     }) = row.filter(|row| row.sub.rule == sub.rule)
@@ -150,8 +150,8 @@ impl<M: Mem> Table<M> {
         if recorded == 0 {
             return;
         }
-        if let Some(slot) = self.record_local(sub, bucket, row, recorded, now_ns) {
-            self.mark_reserved(slot);
+        if let Some(line_index) = self.record_local(sub, bucket, row, recorded, now_ns) {
+            self.mark_reserved(line_index);
         }
     }
 }

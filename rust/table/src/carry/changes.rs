@@ -41,7 +41,7 @@ impl Fingerprints {
 
 /// A hash of all words of a row. The words before `RING` are its key and its head.
 fn fingerprint<M: Mem>(table: &Table<M>, row: Row<'_>) -> u64 {
-    let start = row.sub.row(row.spot.slot);
+    let start = row.sub.row(row.spot.line_index);
     let offsets = (0..RING).chain((RING..row.sub.words).map(|word| row.sub.offset(word)));
     offsets.fold(0, |hash: u64, offset| {
         (hash.rotate_left(26) ^ table.mem.load(start + offset)).wrapping_mul(MULTIPLIER)

@@ -15,21 +15,21 @@ use super::{AT_ANY_LIMIT, DeniedKeys};
 use crate::mem::Mem;
 use crate::word::index;
 
-const SLOTS: usize = 16_384;
+const ENTRIES: usize = 16_384;
 const AT_LIMITS: usize = DeniedKeys::BYTES / 8;
-pub(super) const END: usize = AT_LIMITS + SLOTS;
+pub(super) const END: usize = AT_LIMITS + ENTRIES;
 
 /// The position of a key's word, and the tag in the word's upper half.
 #[inline]
-fn place_of(key: Key) -> (usize, u64) {
-    (AT_LIMITS + index(key.b % SLOTS as u64), key.a << 32)
+fn position_of(key: Key) -> (usize, u64) {
+    (AT_LIMITS + index(key.b % ENTRIES as u64), key.a << 32)
 }
 
 impl DeniedKeys {
     /// Records the limit under which a key is about to be charged.
     #[inline]
     pub fn note_limit(&self, key: Key, limit: u32) {
-        let (at, tag) = place_of(key);
+        let (at, tag) = position_of(key);
         // An unchanged limit is not written again, so that workers do not contend for the word.
         if self.0.len() >= END && self.0.load(at) != tag | u64::from(limit) {
             self.0.swap(at, tag | u64::from(limit));
@@ -40,7 +40,7 @@ impl DeniedKeys {
     /// The limit that was recorded for a key, unless another key has displaced it.
     #[inline]
     pub fn limit_of(&self, key: Key) -> Option<u32> {
-        let (at, tag) = place_of(key);
+        let (at, tag) = position_of(key);
         // The flag is set by the first entry, so an unused cache is never read.
         let has_any = self.0.load(AT_ANY_LIMIT) != 0 && self.0.len() >= END;
         if !has_any {

@@ -16,8 +16,8 @@ fn shared(limit: u32, buckets: u64, sliding: Sliding, pacing: Pacing) -> SubSpec
     }
 }
 
-fn strict(limit: u32, members: u32, place: u32) -> SubSpec {
-    shared(limit, 1, Sliding::Live, Pacing::strict(members, place))
+fn strict(limit: u32, members: u32, ordinal: u32) -> SubSpec {
+    shared(limit, 1, Sliding::Live, Pacing::strict(members, ordinal))
 }
 
 fn table(spec: SubSpec) -> Table<crate::RawMem> {

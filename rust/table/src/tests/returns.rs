@@ -8,16 +8,16 @@ use crate::{RawMem, Table};
 
 const KEYS: u64 = 500;
 
-/// The slot of each key, and the first slot of its front set that has its tag.
-fn slots(table: &Table<RawMem>) -> Vec<(usize, Option<usize>)> {
+/// The line of each key, and the first line of its front set that has its tag.
+fn line_indexes(table: &Table<RawMem>) -> Vec<(usize, Option<usize>)> {
     let sub = table.sub(0).unwrap();
-    let slots = (0..KEYS).map(|k| {
+    let line_indexes = (0..KEYS).map(|k| {
         let lookup = Lookup::of(sub, key(k));
         let row = table.find(sub, sub.format, &lookup, key(k)).unwrap();
         let first = table.first_tagged(sub, lookup.front, lookup.fp_twice);
-        (row.slot, first)
+        (row.line_index, first)
     });
-    slots.collect()
+    line_indexes.collect()
 }
 
 // spec: adm-28
@@ -30,9 +30,9 @@ fn a_key_that_returns_takes_its_former_row() {
         for k in 0..KEYS {
             assert_eq!(admits(&table, 0, k, 10, now_ns), 9);
         }
-        for (slot, first_tagged) in slots(&table) {
-            assert_eq!(first_tagged, Some(slot), "a stale tag hides a row");
-            used.insert(slot);
+        for (line_index, first_tagged) in line_indexes(&table) {
+            assert_eq!(first_tagged, Some(line_index), "a stale tag hides a row");
+            used.insert(line_index);
         }
         table.drain_dirty(usize::MAX, now_ns, &mut |_| {});
         table.scrub(&mut 0, usize::MAX, now_ns + 5 * S, &mut |_| {});

@@ -7,7 +7,7 @@ use gabion_rule::Mode;
 use gabion_table::{Charge, Geometry, Table};
 
 #[test]
-fn the_fast_path_gives_the_verdicts_and_slots_of_the_general_one() {
+fn the_fast_path_gives_the_verdicts_and_intervals_of_the_general_one() {
     let specs = [sub(1, bucket(30, SECOND_NS, 20))];
     let tables = [1, 2].map(|count| (count, Table::private(1 << 16, &specs).unwrap()));
     let (mut seed, mut now_ns) = (1_u32, NOW_NS);
@@ -31,7 +31,7 @@ fn the_fast_path_gives_the_verdicts_and_slots_of_the_general_one() {
     }
 }
 
-/// Two workers race for the last tokens, on the fast path once the slot has a hit.
+/// Two workers race for the last tokens, on the fast path once the interval has a hit.
 #[test]
 fn a_replayed_bucket_shows_the_driver_exactly_what_it_admitted() {
     for (before, burst) in [(0, 3), (1, 3), (1, 9)] {
@@ -56,7 +56,7 @@ fn a_replayed_bucket_shows_the_driver_exactly_what_it_admitted() {
             let admitted = before + outcomes.map(|o| u32::from(o[0] == ADMITTED)).sum::<u32>();
             let mut shown = 0;
             table.drain_dirty(8, NOW_NS, &mut |row| {
-                shown += row.slots().map(|(_, hits)| hits).sum::<u32>();
+                shown += row.intervals().map(|(_, hits)| hits).sum::<u32>();
             });
             match [admitted, shown] == [(before + 4).min(burst - 1); 2] {
                 true => Ok(()),

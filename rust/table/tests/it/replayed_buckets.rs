@@ -84,6 +84,6 @@ fn a_dry_run_replicates_only_the_hits_that_fit() {
     for _ in 0..50 {
         table.decide(&mut [Charge::new(0, key(1), 1, Mode::DryRun, 0)], START_NS);
     }
-    let slots: Vec<_> = drained(&table)[0].slots().collect();
-    assert_eq!(slots, [(START_NS, 10)]);
+    let intervals: Vec<_> = drained(&table)[0].intervals().collect();
+    assert_eq!(intervals, [(START_NS, 10)]);
 }

@@ -66,7 +66,10 @@ fn the_front_evicts_nothing_below_the_rated_load() {
     ] {
         let table = Table::private(8 << 20, &[sub(1, fixed(9)), other]).expect("it fits");
         // The first rule fills the front before the other has any row.
-        let counts = [table.slots() / 2, 1_000.min(table.slots() / 10 / lines)];
+        let counts = [
+            table.line_count() / 2,
+            1_000.min(table.line_count() / 10 / lines),
+        ];
         for (rule, count) in (0..).zip(counts) {
             for n in 0..count {
                 let mut charges = [Charge::new(rule, key(n), 1, Mode::Enforce, 0)];

@@ -51,7 +51,7 @@ fn a_scan_reads_the_header_of_an_unused_table_and_little_of_a_quiet_one() {
     let pages = (0..table.mem().len() / PAGE_WORDS).map(|_| AtomicBool::new(false));
     let watched = Watched(table.mem().clone(), pages.collect());
     let watched = Table::attach(watched, &rules).expect("the same table");
-    let slots = usize::try_from(table.slots()).expect("a small table");
+    let slots = usize::try_from(table.line_count()).expect("a small table");
     let scan = || {
         let mut rows = 0;
         watched.scrub(&mut 0, slots, START_NS, &mut |_| rows += 1);

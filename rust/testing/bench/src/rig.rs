@@ -65,7 +65,7 @@ pub(crate) fn driver(bind: SocketAddr, peers: &[SocketAddr]) -> DriverConfig {
         rng_seed: None,
         clock: Arc::new(ClusterClock::from_wall_clock()),
         on_offset: None,
-        orders: Default::default(),
+        control: Default::default(),
     }
 }
 

@@ -216,7 +216,7 @@ tunables! {
         max_chunks: u32,
         origin_share_ppm: u32,
         max_origins: u16,
-        max_shelves: u32,
+        max_epoch_groups: u32,
         dirty_log_entries: u32,
         cold_queue_rows: usize,
         urgent_rows: usize,

@@ -248,7 +248,7 @@ fn node_with(
         node.set_deferrable(&digests);
     }
     let specs = sub_specs(config, index);
-    node.set_place(specs.iter().find_map(|sub| sub.plan.pacing().place()));
+    node.set_ordinal(specs.iter().find_map(|sub| sub.plan.pacing().ordinal()));
     node
 }
 
@@ -475,10 +475,12 @@ impl Member {
         self.clock.keep_offset();
         let members = u32::try_from(config.members).unwrap_or(u32::MAX);
         // Reset generations and flags survive, as they do in nginx's zone.
-        let (eras, flags): (Vec<_>, Vec<_>) =
-            (self.node.eras().collect(), self.node.flags().collect());
+        let (generations, flags): (Vec<_>, Vec<_>) = (
+            self.node.generations().collect(),
+            self.node.flags().collect(),
+        );
         self.node = make_node(config, self.index, self.identity, self.now(now_ns));
-        self.node.remember(&eras, &flags);
+        self.node.remember(&generations, &flags);
         self.pump = Pump::new(&sub_specs(config, self.index), members, config.pump);
         self.grants.restart();
         self.pump_due_ns = now_ns;

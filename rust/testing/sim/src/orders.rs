@@ -4,7 +4,7 @@
 //! command given at a member that is still running.
 
 use gabion_rule::Share;
-use gabion_wire::{EraEntry, FlagEntry, FrameWriter, MAX_FRAME_BYTES, Section, decode};
+use gabion_wire::{FlagEntry, FrameWriter, GenerationEntry, MAX_FRAME_BYTES, Section, decode};
 use serde::{Deserialize, Serialize};
 
 use crate::config::Plant;
@@ -43,7 +43,7 @@ pub(crate) struct AcceptedCommand {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Value {
-    Era(EraEntry),
+    Generation(GenerationEntry),
     Flag(FlagEntry),
 }
 
@@ -58,10 +58,13 @@ impl World {
         let state = &mut self.members[member];
         let what = match order {
             Order::Raise { limiter, .. } => {
-                let Ok(era) = state.node.raise_era(limiter, now) else {
+                let Ok(generation) = state.node.raise_generation(limiter, now) else {
                     return;
                 };
-                Some(Value::Era(EraEntry { limiter, era }))
+                Some(Value::Generation(GenerationEntry {
+                    limiter,
+                    generation,
+                }))
             }
             Order::Set { flag, percent, .. } => {
                 let share = percent.and_then(Share::percent);
@@ -81,9 +84,9 @@ impl World {
     /// `orders`: all members agree, and no command given at a running member is lost.
     pub(crate) fn compare_commands(&mut self) {
         let view = |member: &Member| {
-            let eras: Vec<EraEntry> = member.node.eras().collect();
+            let generations: Vec<GenerationEntry> = member.node.generations().collect();
             let flags: Vec<FlagEntry> = member.node.flags().collect();
-            (eras, flags)
+            (generations, flags)
         };
         let there: Vec<&Member> = self.members.iter().filter(|m| !m.gone).collect();
         let views: Vec<_> = there.iter().map(|member| view(member)).collect();
@@ -98,9 +101,12 @@ impl World {
         let lost = |commands: &&AcceptedCommand| {
             lives.contains(&commands.life)
                 && match commands.what {
-                    Value::Era(era) => {
+                    Value::Generation(generation) => {
                         let mut all = first.0.iter();
-                        !all.any(|held| held.limiter == era.limiter && held.era >= era.era)
+                        !all.any(|held| {
+                            held.limiter == generation.limiter
+                                && held.generation >= generation.generation
+                        })
                     }
                     Value::Flag(flag) => {
                         let rank = |entry: &FlagEntry| (entry.version, entry.node, entry.percent);
@@ -126,7 +132,7 @@ impl World {
             return;
         };
         for section in frame.sections() {
-            if !matches!(section, Section::Eras(_) | Section::Flags(_)) {
+            if !matches!(section, Section::Generations(_) | Section::Flags(_)) {
                 let _ = writer.copy(&section); // a subset of a frame always fits
             }
         }

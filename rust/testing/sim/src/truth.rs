@@ -85,7 +85,7 @@ impl Truth {
     /// The most cells that token buckets need: hits and a checkpoint for each slot that is kept,
     /// and as many again for slots that faster clocks wrote or that await expiry.
     pub(crate) fn slot_rows(&self) -> u64 {
-        self.logs.len() as u64 * 4 * u64::from(gabion_node::Slot::LIVE)
+        self.logs.len() as u64 * 4 * u64::from(gabion_node::Interval::LIVE)
     }
 
     /// All hits of (rule, key) in `epochs`.

@@ -19,9 +19,9 @@ pub enum Model {
     Heard(bool, Vec<u64>),
     Limits(Vec<LimitEntry>),
     Leave,
-    Eras(Vec<EraEntry>),
+    Generations(Vec<GenerationEntry>),
     Flags(Vec<FlagEntry>),
-    Place(u32),
+    Ordinal(u32),
     Spread(u64, u64, Vec<Origin>, Vec<SpreadRow>),
     WholeDigest(WholeDigest),
     WholeRequest(Scope, u8, u32, Vec<u32>),
@@ -41,9 +41,9 @@ impl Model {
             Section::Heard(s) => Model::Heard(s.silent, s.ids.collect()),
             Section::Limits(s) => Model::Limits(s.collect()),
             Section::Leave => Model::Leave,
-            Section::Eras(s) => Model::Eras(s.collect()),
+            Section::Generations(s) => Model::Generations(s.collect()),
             Section::Flags(s) => Model::Flags(s.collect()),
-            Section::Place(s) => Model::Place(s),
+            Section::Ordinal(s) => Model::Ordinal(s),
             Section::Spread(s) => Model::Spread(
                 s.limiter,
                 s.epoch,
@@ -72,9 +72,9 @@ impl Model {
             Model::Heard(silent, ids) => w.heard(*silent, ids),
             Model::Limits(s) => w.limits(s),
             Model::Leave => w.leave(),
-            Model::Eras(s) => w.eras(s),
+            Model::Generations(s) => w.generations(s),
             Model::Flags(s) => w.flags(s),
-            Model::Place(s) => w.place(*s),
+            Model::Ordinal(s) => w.ordinal(*s),
             Model::Spread(limiter, epoch, origins, rows) => {
                 w.spread(*limiter, *epoch, origins, rows)
             }
@@ -185,9 +185,9 @@ fn whole(scope: Scope) -> Scope {
 pub fn section() -> impl Strategy<Value = Model> {
     let limit =
         (any::<u64>(), any::<u64>()).prop_map(|(limiter, digest)| LimitEntry { limiter, digest });
-    let era = (any::<u64>(), number32()).prop_map(|(limiter, era)| EraEntry {
+    let generation = (any::<u64>(), number32()).prop_map(|(limiter, generation)| GenerationEntry {
         limiter,
-        era: era.max(1),
+        generation: generation.max(1),
     });
     let percent = proptest::option::of(0..=limits::MAX_FLAG_PERCENT);
     let version = number(limits::MAX_FLAG_VERSION).prop_map(|v| v.max(1));
@@ -229,9 +229,9 @@ pub fn section() -> impl Strategy<Value = Model> {
             .prop_map(|(scope, backoff_ms)| Model::NotKept(NotKept { scope, backoff_ms })),
         (any::<bool>(), vec(1..=u64::MAX, 0..140)).prop_map(|(s, ids)| Model::Heard(s, ids)),
         vec(limit, 1..73).prop_map(Model::Limits),
-        vec(era, 1..97).prop_map(Model::Eras),
+        vec(generation, 1..97).prop_map(Model::Generations),
         vec(flag, 1..47).prop_map(Model::Flags),
-        (0..=limits::MAX_PLACE).prop_map(Model::Place),
+        (0..=limits::MAX_ORDINAL).prop_map(Model::Ordinal),
         spread(),
         (any::<bool>(), scope(), number32(), any::<u64>()).prop_map(|(answer, s, rows, hash)| {
             let scope = whole(s);
@@ -376,10 +376,10 @@ fn spread_of(keys: u8, origins: u16) -> Model {
     Model::Spread(OWN.limiter, OWN.epoch, origins, rows.collect())
 }
 
-fn era(n: u32) -> EraEntry {
-    EraEntry {
+fn generation(n: u32) -> GenerationEntry {
+    GenerationEntry {
         limiter: u64::from(n) << 40 | 5,
-        era: n,
+        generation: n,
     }
 }
 
@@ -422,13 +422,16 @@ fn varied_sections() -> Vec<(&'static str, Vec<Model>)> {
             "whole-request",
             vec![Model::WholeRequest(OWN, 20, 70_000, (0..200).collect())],
         ),
-        ("eras", vec![ACK, Model::Eras((1..=90).map(era).collect())]),
+        (
+            "eras",
+            vec![ACK, Model::Generations((1..=90).map(generation).collect())],
+        ),
         ("flags", vec![Model::Flags((1..=40).map(flag).collect())]),
-        ("place", vec![ACK, DIGEST, Model::Place(300)]),
+        ("place", vec![ACK, DIGEST, Model::Ordinal(300)]),
         (
             "orders",
             vec![
-                Model::Eras(vec![era(7)]),
+                Model::Generations(vec![generation(7)]),
                 Model::Flags(vec![flag(9)]),
                 rows(OWN, 3),
             ],

@@ -244,7 +244,7 @@ fn sections_that_do_not_parse_are_refused_by_name() {
     );
     refused(K::Leave, &[("trailing bytes", vec![0], bad)]);
     refused(
-        K::Place,
+        K::Ordinal,
         &[
             ("none", vec![], WireError::BadVarint),
             ("65,535", vec![0xff, 0xff, 3], bad),
@@ -311,17 +311,21 @@ fn kind_0_is_refused() {
 }
 
 #[test]
-fn eras_and_flags_outside_their_bounds_are_refused_by_name() {
+fn generations_and_flags_outside_their_bounds_are_refused_by_name() {
     use SectionKind as K;
     let bad = WireError::BadSection;
-    let era = |era: u8| [&[7; 8][..], &[era, 0, 0, 0]].concat();
-    assert_eq!(check(&raw(K::Eras as u8, &era(1))), Ok(()));
+    let generation = |generation: u8| [&[7; 8][..], &[generation, 0, 0, 0]].concat();
+    assert_eq!(check(&raw(K::Generations as u8, &generation(1))), Ok(()));
     refused(
-        K::Eras,
+        K::Generations,
         &[
             ("none", vec![], WireError::EmptySection),
-            ("cut", era(1)[..11].to_vec(), bad),
-            ("era 0", [era(2), era(0)].concat(), WireError::BadCount),
+            ("cut", generation(1)[..11].to_vec(), bad),
+            (
+                "era 0",
+                [generation(2), generation(0)].concat(),
+                WireError::BadCount,
+            ),
         ],
     );
     let flag = |version: [u8; 8], node: u8, percent: u8| {

@@ -184,9 +184,12 @@ fn invalid_sections_are_not_written() {
     }));
     assert_eq!(w.digest_request(&ok, 4, 0, &[]), Err(WriteError::Empty));
     assert_eq!(w.limits(&[]), Err(WriteError::Empty));
-    assert_eq!(w.eras(&[]), Err(WriteError::Empty));
+    assert_eq!(w.generations(&[]), Err(WriteError::Empty));
     assert_eq!(w.flags(&[]), Err(WriteError::Empty));
-    assert_out_of_bounds(w.eras(&[EraEntry { limiter: 1, era: 0 }]));
+    assert_out_of_bounds(w.generations(&[GenerationEntry {
+        limiter: 1,
+        generation: 0,
+    }]));
     let flag = FlagEntry {
         flag: 1,
         version: 1,

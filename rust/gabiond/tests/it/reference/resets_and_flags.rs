@@ -2,7 +2,7 @@
 
 use crate::common::*;
 use gabion_admin::api::commands::CommandError;
-use gabion_driver::OrderError;
+use gabion_driver::ControlError;
 use gabion_node::Reach;
 use gabion_rule::Share;
 use gabion_server::member::Member;
@@ -140,7 +140,7 @@ async fn a_flag_reaches_all_members_with_or_without_a_gossip_key() {
     wait_for("b follows", || b.flags()[0].set == Some(Share::ON));
     a.leave(PATIENCE);
     let error = a.reset_limiter("l", None).await.unwrap_err();
-    assert_eq!(error, CommandError::Gossip(OrderError::NotRunning));
+    assert_eq!(error, CommandError::Gossip(ControlError::NotRunning));
 }
 
 #[test]

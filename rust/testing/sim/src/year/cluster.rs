@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use gabion_node::{Progress, Slot, Tunables};
+use gabion_node::{Interval, Progress, Tunables};
 use gabion_wire::Tombstone;
 
 use super::Year;
@@ -219,9 +219,8 @@ impl Cluster {
         while let Some((counts, next)) = cursor.map(|from| node.export(from, 4_096)) {
             for count in counts {
                 // The lowest bit of a slot's epoch marks a checkpoint. spec: bkt-2
-                kinds
-                    [Slot::of(count.epoch).map_or(0, |_| 1 + usize::from(count.epoch & 1 == 1))] +=
-                    1;
+                kinds[Interval::of(count.epoch)
+                    .map_or(0, |_| 1 + usize::from(count.epoch & 1 == 1))] += 1;
             }
             cursor = next;
         }

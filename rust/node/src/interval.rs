@@ -2,12 +2,12 @@
 //!
 //! The node replicates hits as counts: numbers per key, epoch (time bucket) and origin (one run of
 //! a member), which merge by maximum. A token bucket's state depends on when its hits came, so it
-//! is not such a count. Each origin therefore records, per key and time slot, its hits and the time
+//! is not such a count. Each origin therefore records, per key and interval, its hits and the time
 //! of the first. Members *replay* all origins' records in time order to compute the bucket's
 //! *debt*: the tokens that are spent and not yet refilled.
 //!
-//! A slot travels as an epoch number, and a record as a count. A *checkpoint* is a second kind of
-//! record, which states a debt that the recorded hits alone do not show. The layouts, with each
+//! An interval travels as an epoch number, and a record as a count. A *checkpoint* is a second kind
+//! of record, which states a debt that the recorded hits alone do not show. The layouts, with each
 //! field's width in bits, are:
 //!
 //! ```text
@@ -16,20 +16,20 @@
 //! checkpoint  debt32
 //! ```
 //!
-//! The midpoint is in units of 128 ms, so its lowest set bit gives the slot's width. Hits and debt
-//! are floating-point numbers, rounded down, that order like integers. spec: bkt-2, bkt-3
+//! The midpoint is in units of 128 ms, so its lowest set bit gives the interval's width. Hits and
+//! debt are floating-point numbers, rounded down, that order like integers. spec: bkt-2, bkt-3
 //!
-//! For example, the slot from 1,024 ms to 1,536 ms has its midpoint at 1,280 ms, which is 10 units,
-//! or `0b1010`. The lowest set bit, 2, is half the width, so the slot spans units 8 to 12. Three
-//! hits, the first of them a quarter into the slot, have the count `3 << 10 | 256`.
+//! For example, the interval from 1,024 ms to 1,536 ms has its midpoint at 1,280 ms, which is 10
+//! units, or `0b1010`. The lowest set bit, 2, is half the width, so the interval spans units 8 to
+//! 12. Three hits, the first of them a quarter into the interval, have the count `3 << 10 | 256`.
 
-/// The unit of a slot's midpoint: half the shortest slot.
+/// The unit of an interval's midpoint: half the shortest interval.
 const UNIT_NS: u64 = 128_000_000;
-/// The bit of an epoch number that tells a slot from a window's epoch.
+/// The bit of an epoch number that tells an interval from a window's epoch.
 const MARK_BIT: u32 = 47;
 const MIDPOINT_SHIFT: u32 = 12;
 const MIDPOINT_MASK: u64 = (1 << (MARK_BIT - MIDPOINT_SHIFT)) - 1;
-/// The time of a slot's first hit is stored in 1024ths of the slot's width.
+/// The time of an interval's first hit is stored in 1024ths of the interval's width.
 const FIRST_BITS: u32 = 10;
 /// The other bits of the two fields, 4 of 22 and 5 of 32, hold the exponent. See `compress`.
 const HITS_MANTISSA_BITS: u32 = 18;
@@ -37,17 +37,17 @@ const DEBT_MANTISSA_BITS: u32 = 27;
 
 /// A time interval in the history of a replayed token bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Slot {
+pub struct Interval {
     /// Cluster time at which it starts: a multiple of its width.
     pub start_ns: u64,
     /// 256 ms times a power of two.
     pub width_ns: u64,
-    /// A code for the rate that its writer enforces, at most [`Slot::RATE_MAX`]. A reload can
+    /// A code for the rate that its writer enforces, at most [`Interval::RATE_MAX`]. A reload can
     /// change the rate, and a replay must know how fast the bucket refilled at the time.
     pub rate: u16,
 }
 
-/// One origin's entry for one key in one slot.
+/// One origin's entry for one key in one interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Record {
     /// The hits that the origin admitted.
@@ -57,40 +57,40 @@ pub enum Record {
         /// The cluster time of the first of them, rounded down.
         first_ns: u64,
     },
-    /// A lower bound on the bucket's debt after this slot's hits, in 1024ths of a hit, stated as of
-    /// the slot's start.
+    /// A lower bound on the bucket's debt after this interval's hits, in 1024ths of a hit, stated
+    /// as of the interval's start.
     Checkpoint(u64),
 }
 
-impl Slot {
-    /// How many slots of one width are kept. Older hits survive only in a checkpoint.
+impl Interval {
+    /// How many intervals of one width are kept. Older hits survive only in a checkpoint.
     pub const LIVE: u32 = 16;
     /// The largest rate code.
     pub const RATE_MAX: u16 = 0x7ff;
 
     /// A placeholder width and rate for a token bucket whose rule was removed. This member keeps
     /// that bucket's records, but writes none.
-    pub(crate) const SHORTEST: Slot = Slot {
+    pub(crate) const SHORTEST: Interval = Interval {
         start_ns: 0,
         width_ns: 2 * UNIT_NS,
         rate: 0,
     };
 
-    /// The slot of the same width and rate that holds `at_ns`.
-    pub fn at(self, at_ns: u64) -> Slot {
-        Slot {
+    /// The interval of the same width and rate that holds `at_ns`.
+    pub fn at(self, at_ns: u64) -> Interval {
+        Interval {
             start_ns: at_ns - at_ns % self.width_ns,
             ..self
         }
     }
 
-    /// When the slot that comes `slots` later starts.
-    pub fn after_ns(self, slots: u32) -> u64 {
+    /// When the interval that comes `intervals` later starts.
+    pub fn after_ns(self, intervals: u32) -> u64 {
         self.start_ns
-            .saturating_add(self.width_ns.saturating_mul(u64::from(slots)))
+            .saturating_add(self.width_ns.saturating_mul(u64::from(intervals)))
     }
 
-    /// Thousandths of a hit that refill in `ns` at this slot's rate, rounded up.
+    /// Thousandths of a hit that refill in `ns` at this interval's rate, rounded up.
     ///
     /// The rate code is `exponent6 | mantissa5`, for (32 + mantissa) / 2^(63 - exponent) hits per
     /// nanosecond. The code `28 << 5` thus means 32 / 2^35, or about 0.93 hits per second.
@@ -101,17 +101,17 @@ impl Slot {
         u64::try_from(scaled.div_ceil(1 << (63 - exponent))).unwrap_or(u64::MAX)
     }
 
-    /// The slot that an epoch number stands for; `None` for the epoch of a window.
-    pub fn of(epoch: u64) -> Option<Slot> {
+    /// The interval that an epoch number stands for; `None` for the epoch of a window.
+    pub fn of(epoch: u64) -> Option<Interval> {
         let midpoint = (epoch >> MIDPOINT_SHIFT) & MIDPOINT_MASK;
         let half = midpoint.isolate_lowest_one();
         if epoch >> MARK_BIT != 1 || half == 0 {
             return None;
         }
-        Some(Slot {
+        Some(Interval {
             start_ns: (midpoint - half) * UNIT_NS,
             width_ns: 2 * half * UNIT_NS,
-            rate: u16::try_from((epoch >> 1) & u64::from(Slot::RATE_MAX)).unwrap_or(0),
+            rate: u16::try_from((epoch >> 1) & u64::from(Interval::RATE_MAX)).unwrap_or(0),
         })
     }
 
@@ -121,9 +121,10 @@ impl Slot {
         (1 << MARK_BIT) | (midpoint << MIDPOINT_SHIFT) | (u64::from(self.rate) << 1)
     }
 
-    /// Whether an epoch number stands for a slot's checkpoints, and not for its hits or a window.
+    /// Whether an epoch number stands for an interval's checkpoints, and not for its hits or a
+    /// window.
     pub(crate) fn holds_checkpoints(epoch: u64) -> bool {
-        Slot::of(epoch).is_some() && epoch & 1 == 1
+        Interval::of(epoch).is_some() && epoch & 1 == 1
     }
 
     /// The epoch number and count that carry `record`.
@@ -165,24 +166,24 @@ pub(crate) fn hits_between(epoch: u64, old: u32, new: u32) -> u32 {
 
 /// The hits that a count of any epoch stands for.
 fn hits_in(epoch: u64, count: u32) -> u32 {
-    match Slot::of(epoch).map(|slot| slot.decode(epoch, count)) {
+    match Interval::of(epoch).map(|interval| interval.decode(epoch, count)) {
         None => count,
         Some(Record::Hits { hits, .. }) => hits,
         Some(Record::Checkpoint(_)) => 0,
     }
 }
 
-/// Merges two origins' counts of any epoch into one; 0 means none. A slot's hits take the earlier
-/// date, so the result never causes more debt than its parts. spec: rep-24
+/// Merges two origins' counts of any epoch into one; 0 means none. An interval's hits take the
+/// earlier date, so the result never causes more debt than its parts. spec: rep-24
 pub(crate) fn combine(epoch: u64, a: u64, b: u64) -> u64 {
     if a == 0 || b == 0 {
         return a + b;
     }
-    let Some(slot) = Slot::of(epoch) else {
+    let Some(interval) = Interval::of(epoch) else {
         return a + b;
     };
-    let record_a = slot.decode(epoch, u32::try_from(a).unwrap_or(u32::MAX));
-    let record_b = slot.decode(epoch, u32::try_from(b).unwrap_or(u32::MAX));
+    let record_a = interval.decode(epoch, u32::try_from(a).unwrap_or(u32::MAX));
+    let record_b = interval.decode(epoch, u32::try_from(b).unwrap_or(u32::MAX));
     match (record_a, record_b) {
         (
             Record::Hits { hits, first_ns },
@@ -191,7 +192,7 @@ pub(crate) fn combine(epoch: u64, a: u64, b: u64) -> u64 {
                 first_ns: other_ns,
             },
         ) => {
-            let (_, count) = slot.encode(Record::Hits {
+            let (_, count) = interval.encode(Record::Hits {
                 hits: hits.saturating_add(more),
                 first_ns: first_ns.min(other_ns),
             });
@@ -224,7 +225,7 @@ mod tests {
     fn records_come_back_rounded_down_and_in_order() {
         for shift in 0..=28 {
             let first_ns = 1_800_000_000_123_456_789;
-            let slot = Slot {
+            let interval = Interval {
                 start_ns: 0,
                 width_ns: 256_000_000 << shift,
                 rate: 1_234,
@@ -232,26 +233,26 @@ mod tests {
             .at(first_ns);
             let mut last = 0;
             for sent in [1, 2, 524_287, 524_289, 9_999_999, u32::MAX] {
-                let (epoch, value) = slot.encode(Record::Hits {
+                let (epoch, value) = interval.encode(Record::Hits {
                     hits: sent,
                     first_ns,
                 });
-                assert_eq!((Slot::of(epoch), epoch >> 48), (Some(slot), 0));
+                assert_eq!((Interval::of(epoch), epoch >> 48), (Some(interval), 0));
                 assert!(value > std::mem::replace(&mut last, value));
                 let Record::Hits {
                     hits,
                     first_ns: at_ns,
-                } = slot.decode(epoch, value)
+                } = interval.decode(epoch, value)
                 else {
                     panic!("hits")
                 };
-                assert!(sent - hits <= sent >> 18 && first_ns - at_ns < slot.width_ns / 1_024);
+                assert!(sent - hits <= sent >> 18 && first_ns - at_ns < interval.width_ns / 1_024);
             }
             for debt in [1, 1 << 42] {
-                let (epoch, value) = slot.encode(Record::Checkpoint(debt));
-                assert_eq!(slot.decode(epoch, value), Record::Checkpoint(debt));
+                let (epoch, value) = interval.encode(Record::Checkpoint(debt));
+                assert_eq!(interval.decode(epoch, value), Record::Checkpoint(debt));
             }
         }
-        assert_eq!(Slot::of(1_800_000_000_123), None);
+        assert_eq!(Interval::of(1_800_000_000_123), None);
     }
 }

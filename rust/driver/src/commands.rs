@@ -1,61 +1,64 @@
 //! Carries an operator's control commands, called *orders* in identifiers, to the gossip thread.
 //!
 //! There are three commands. A key reset clears the counts of some keys. A limiter reset raises the
-//! *era* (reset generation) of a *limiter*, which is a rule's named set of counters. The era is
-//! hashed into every key, so all keys start from zero. A flag change sets a named percentage that
-//! rules can depend on. The eras and flags together are the `Registers`. Limiters and flags are
-//! named by 64-bit hashes of their names.
+//! *reset generation* (reset generation) of a *limiter*, which is a rule's named set of counters.
+//! The reset generation is hashed into every key, so all keys start from zero. A flag change sets a
+//! named percentage that rules can depend on. The reset generations and flags together are the
+//! `Registers`. Limiters and flags are named by 64-bit hashes of their names.
 //!
 //! The driver's handle sends a `Command`, and the gossip loop gives it to the gossip state machine
 //! (the *node*), which replicates it and resolves conflicts between members. `CommandCursor` then
 //! reports each change, from this member or a peer, to the adapter that decides requests. A command
-//! applies on this member before its caller gets the answer, and eras and flags survive a restart
-//! of the loop.
+//! applies on this member before its caller gets the answer, and reset generations and flags
+//! survive a restart of the loop.
 
 use std::fmt;
 
 use gabion_node::{Node, Now, Renumbering};
 use gabion_rule::{Key, Order, RuleIdx, Share};
-use gabion_wire::{EraEntry, FlagEntry};
+use gabion_wire::{FlagEntry, GenerationEntry};
 use thiserror::Error;
 use tokio::sync::oneshot;
 
-use crate::limits::{ORDERS_PER_TURN, ORDERS_WAITING};
+use crate::limits::{COMMANDS_PER_TURN, COMMANDS_WAITING};
 use crate::survey::{Caller, Surveyor};
 
 /// Why a control command failed. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
-pub enum OrderError {
+pub enum ControlError {
     /// The protocol refused it.
     #[error(transparent)]
-    Refused(#[from] gabion_node::OrderError),
+    Refused(#[from] gabion_node::ControlError),
     /// Gossip is not running or restarted during the call, or too many key resets are waiting.
     #[error("gossip is not running, so nothing was changed; try again")]
     NotRunning,
 }
 
-/// A member's reset generations (eras) and flags.
+/// A member's reset generations and flags.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Registers {
-    eras: Vec<EraEntry>,
+    generations: Vec<GenerationEntry>,
     flags: Vec<FlagEntry>,
 }
 
 impl Registers {
     /// Builds them from saved entries. Of two entries with the same name, the newer one applies.
     pub fn new(
-        eras: impl IntoIterator<Item = EraEntry>,
+        generations: impl IntoIterator<Item = GenerationEntry>,
         flags: impl IntoIterator<Item = FlagEntry>,
     ) -> Registers {
         let mut registers = Registers {
-            // Era 0 is the default, and needs no entry.
-            eras: eras.into_iter().filter(|entry| entry.era > 0).collect(),
+            // Reset generation 0 is the default, and needs no entry.
+            generations: generations
+                .into_iter()
+                .filter(|entry| entry.generation > 0)
+                .collect(),
             flags: flags.into_iter().collect(),
         };
         registers
-            .eras
-            .sort_by_key(|entry| (entry.limiter, entry.era));
+            .generations
+            .sort_by_key(|entry| (entry.limiter, entry.generation));
         registers
             .flags
             .sort_by_key(|entry| (entry.flag, entry.version));
@@ -63,16 +66,18 @@ impl Registers {
     }
 
     fn of(node: &Node) -> Registers {
-        Registers::new(node.eras(), node.flags())
+        Registers::new(node.generations(), node.flags())
     }
 
     /// The reset generation of a limiter (`gabion_rule::limiter_name`); 0 before its first reset.
-    pub fn era(&self, limiter: u64) -> u32 {
+    pub fn generation(&self, limiter: u64) -> u32 {
         // Entries are sorted by name and then from old to new, so the last of a name applies.
-        let end = self.eras.partition_point(|entry| entry.limiter <= limiter);
-        let last = end.checked_sub(1).and_then(|at| self.eras.get(at));
+        let end = self
+            .generations
+            .partition_point(|entry| entry.limiter <= limiter);
+        let last = end.checked_sub(1).and_then(|at| self.generations.get(at));
         last.filter(|entry| entry.limiter == limiter)
-            .map_or(0, |entry| entry.era)
+            .map_or(0, |entry| entry.generation)
     }
 
     /// The percentage of keys for which a flag (`gabion_rule::flag_name`) is on; `None` if it has
@@ -86,8 +91,8 @@ impl Registers {
     }
 
     /// All reset generations, sorted by name.
-    pub fn eras(&self) -> &[EraEntry] {
-        &self.eras
+    pub fn generations(&self) -> &[GenerationEntry] {
+        &self.generations
     }
 
     /// All flags that were set, sorted by name.
@@ -98,17 +103,18 @@ impl Registers {
 
 /// The control commands that a driver starts with, and the callback for changes.
 #[derive(Default)]
-pub struct StandingOrders {
-    /// The eras and flags that nginx has kept in shared memory, or that the previous driver had.
+pub struct ControlConfig {
+    /// The reset generations and flags that nginx has kept in shared memory, or that the previous
+    /// driver had.
     pub kept: Registers,
     /// Called on the gossip thread for each entry at the start, and for each change. Must not
     /// block.
-    pub on_order: Option<Box<dyn Fn(Order) + Send>>,
+    pub on_command: Option<Box<dyn Fn(Order) + Send>>,
 }
 
-impl fmt::Debug for StandingOrders {
+impl fmt::Debug for ControlConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("StandingOrders")
+        f.debug_struct("ControlConfig")
             .field("kept", &self.kept)
             .finish_non_exhaustive()
     }
@@ -117,7 +123,7 @@ impl fmt::Debug for StandingOrders {
 /// A request to reset keys.
 pub(crate) struct Reset {
     pub(crate) keys: Vec<(RuleIdx, Key)>,
-    pub(crate) answer: oneshot::Sender<Result<(), OrderError>>,
+    pub(crate) answer: oneshot::Sender<Result<(), ControlError>>,
 }
 
 /// A request from a handle to the loop.
@@ -125,16 +131,16 @@ pub(crate) enum Command {
     Reset(Reset),
     /// A question for all peers, such as their busiest keys. It only shares the channel.
     Survey(Caller),
-    /// Raises a limiter's era, and answers with the new era.
+    /// Raises a limiter's reset generation, and answers with the new reset generation.
     Raise {
         limiter: u64,
-        answer: oneshot::Sender<Result<u32, OrderError>>,
+        answer: oneshot::Sender<Result<u32, ControlError>>,
     },
     /// Sets a flag, or restores its default with `None`.
     Set {
         flag: u64,
         share: Option<Share>,
-        answer: oneshot::Sender<Result<(), OrderError>>,
+        answer: oneshot::Sender<Result<(), ControlError>>,
     },
 }
 
@@ -189,22 +195,24 @@ impl CommandQueue {
     /// Executes waiting commands. Calls `publish` after each change, before answering. Surveys are
     /// only queued, as are key resets, for [`CommandQueue::take_resets`].
     pub(crate) fn serve(&mut self, node: &mut Node, now: Now, publish: &mut dyn FnMut(&Node)) {
-        for _ in 0..ORDERS_PER_TURN {
+        for _ in 0..COMMANDS_PER_TURN {
             let next = self.next.take();
             let Some(command) = next.or_else(|| self.commands.try_recv().ok()) else {
                 return;
             };
             // A command takes effect even if its caller has gone.
             match command {
-                Command::Reset(reset) if self.resets.len() < ORDERS_WAITING => {
+                Command::Reset(reset) if self.resets.len() < COMMANDS_WAITING => {
                     self.resets.push(reset)
                 }
                 Command::Reset(reset) => {
-                    let _ = reset.answer.send(Err(OrderError::NotRunning));
+                    let _ = reset.answer.send(Err(ControlError::NotRunning));
                 }
                 Command::Survey(caller) => self.surveyor.add(caller),
                 Command::Raise { limiter, answer } => {
-                    let raised = node.raise_era(limiter, now).map_err(OrderError::from);
+                    let raised = node
+                        .raise_generation(limiter, now)
+                        .map_err(ControlError::from);
                     publish(node);
                     let _ = answer.send(raised);
                 }
@@ -213,7 +221,7 @@ impl CommandQueue {
                     share,
                     answer,
                 } => {
-                    let set = node.set_flag(flag, share, now).map_err(OrderError::from);
+                    let set = node.set_flag(flag, share, now).map_err(ControlError::from);
                     publish(node);
                     let _ = answer.send(set);
                 }
@@ -223,7 +231,7 @@ impl CommandQueue {
 }
 
 /// The position in the node's command log up to which the adapter was notified. Every change takes
-/// the next position, and `Node::orders_head` is the latest.
+/// the next position, and `Node::control_head` is the latest.
 pub(crate) struct CommandCursor {
     position: u64,
 }
@@ -231,23 +239,23 @@ pub(crate) struct CommandCursor {
 impl CommandCursor {
     /// Loads `known` into a new node. The adapter is then notified of every entry again.
     pub(crate) fn start(node: &mut Node, known: &Registers) -> CommandCursor {
-        node.remember(known.eras(), known.flags());
+        node.remember(known.generations(), known.flags());
         CommandCursor { position: 0 }
     }
 
-    /// Passes each change to `on_order`. Returns the new registers if anything changed.
+    /// Passes each change to `on_command`. Returns the new registers if anything changed.
     pub(crate) fn publish(
         &mut self,
         node: &Node,
-        on_order: Option<&(dyn Fn(Order) + Send)>,
+        on_command: Option<&(dyn Fn(Order) + Send)>,
     ) -> Option<Registers> {
-        if node.orders_head() == self.position {
+        if node.control_head() == self.position {
             return None;
         }
-        if let Some(on_order) = on_order {
-            node.orders_since(self.position).for_each(on_order);
+        if let Some(on_command) = on_command {
+            node.control_since(self.position).for_each(on_command);
         }
-        self.position = node.orders_head();
+        self.position = node.control_head();
         Some(Registers::of(node))
     }
 }
@@ -258,7 +266,10 @@ mod tests {
 
     #[test]
     fn registers_are_found_by_name() {
-        let era = |limiter, era| EraEntry { limiter, era };
+        let generation = |limiter, generation| GenerationEntry {
+            limiter,
+            generation,
+        };
         let flag = |flag, version, percent| FlagEntry {
             flag,
             version,
@@ -266,13 +277,21 @@ mod tests {
             percent,
         };
         let flags = [flag(9, 2, Some(0)), flag(9, 1, None), flag(3, 1, None)];
-        let known = Registers::new([era(7, 3), era(2, 9), era(7, 5), era(8, 0)], flags);
+        let known = Registers::new(
+            [
+                generation(7, 3),
+                generation(2, 9),
+                generation(7, 5),
+                generation(8, 0),
+            ],
+            flags,
+        );
         assert_eq!(
-            [2, 7, 8, 1, 99].map(|name| known.era(name)),
+            [2, 7, 8, 1, 99].map(|name| known.generation(name)),
             [9, 5, 0, 0, 0]
         );
         assert_eq!(known.flag(9), Some(Share::OFF));
         assert_eq!([3, 1, 99].map(|name| known.flag(name)), [None; 3]);
-        assert_eq!(Registers::default().era(1), 0);
+        assert_eq!(Registers::default().generation(1), 0);
     }
 }

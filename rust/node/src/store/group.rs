@@ -1,11 +1,11 @@
-//! A *shelf*: the part of the store for one limiter and epoch, whose cells expire together.
+//! An *epoch group*: the part of the store for one limiter and epoch, whose cells expire together.
 //!
 //! The store holds every count that a member knows. An *epoch* is one time bucket of a limiter, and
 //! a *cell* holds one key's counts in it. A *row* is one origin's count of one key.
 //!
-//! A shelf has the index from keys to cells, and a running digest for each origin (one run of a
-//! member) that has counts on it. A digest is a row count and a sum of row hashes, so it can be
-//! updated with each count and compared with a peer's without reading any cell. If two digests
+//! An epoch group has the index from keys to cells, and a running digest for each origin (one run
+//! of a member) that has counts on it. A digest is a row count and a sum of row hashes, so it can
+//! be updated with each count and compared with a peer's without reading any cell. If two digests
 //! differ, *repair* fetches the missing rows from that peer.
 //!
 //! Origins that have departed are eventually *retired*: their counts are merged into one count per
@@ -26,7 +26,7 @@ pub(crate) struct Backoff {
     pub(crate) hash: u32,
 }
 
-/// One origin's digest and repair state on one shelf.
+/// One origin's digest and repair state in one epoch group.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OriginSum {
     pub(crate) origin: OriginIdx,
@@ -43,7 +43,7 @@ pub(crate) struct OriginSum {
 
 /// All cells of one (limiter, epoch).
 #[derive(Debug, Default)]
-pub(crate) struct Shelf {
+pub(crate) struct EpochGroup {
     pub(crate) limiter: u16,
     pub(crate) epoch: u64,
     /// With `own_sum`, the digest of this member's published counts.
@@ -71,7 +71,7 @@ pub(crate) struct Shelf {
     pub(super) chunk_count: u32,
 }
 
-impl Shelf {
+impl EpochGroup {
     /// Whether some counts may be in the archive as well, so that they cannot just be added up.
     pub(super) fn overlaps_archive(&self) -> bool {
         self.has_late_counts || self.own_role == Role::Retired
