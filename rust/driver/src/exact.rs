@@ -192,7 +192,7 @@ impl Exact {
         // First pass leases and their releases between members. The result of a release goes back
         // to the adapter like a ruling.
         let mut all = self.grants.deliver(node, lessor, now.mono_ns);
-        all.extend(self.grants.turn((table, pump, node), has_peer_set, now));
+        all.extend(self.grants.turn(table, pump, node, has_peer_set, now));
         for (ticket, rulings) in all {
             if let Some(receiver) = self.common.on_rulings.get() {
                 receiver(ticket, rulings);

@@ -72,7 +72,7 @@ pub(crate) fn log_note(note: Note, node: &Node, rules: &[RuleName]) {
             node,
             addr,
         } => {
-            warn!("duplicate_ordinal", "DuplicatePlace", %addr, node = %hex(node), ordinal = ordinal)
+            warn!("duplicate_ordinal", "DuplicatePlace", %addr, node = %hex(node), ordinal)
         }
         Note::ClockSkew { node, skew_ms } => {
             warn!("clock_skew", "ClockSkew", node = %hex(node), skew_ms)

@@ -432,13 +432,11 @@ fn a_control_command_applies_locally_on_return_and_then_on_peers() {
     let now = |i: usize| Orders::from_word(words[i].load(Ordering::SeqCst));
     introduce(&[&a, &b]);
     let generation = block(a.driver.raise_generation(5)).unwrap();
-    assert_eq!(now(0).generation(), generation);
-    until_true("the other has the era", || {
-        now(1).generation() == generation
-    });
+    assert_eq!(now(0).era(), generation);
+    until_true("the other has the era", || now(1).era() == generation);
     assert_eq!(
         block(b.driver.raise_generation(5)).unwrap(),
-        generation.max(now(1).generation())
+        generation.max(now(1).era())
     );
     let quarter = Share::percent(25);
     assert_eq!(block(b.driver.set_flag(6, quarter)), Ok(()));
@@ -449,7 +447,7 @@ fn a_control_command_applies_locally_on_return_and_then_on_peers() {
     until_true("registers say so", || {
         a.driver.registers() == b.driver.registers()
     });
-    assert_eq!(a.driver.registers().generation(5), now(0).generation());
+    assert_eq!(a.driver.registers().generation(5), now(0).era());
     assert!(b.driver.shutdown(PATIENCE));
     assert_eq!(
         block(b.driver.raise_generation(5)),
@@ -482,7 +480,7 @@ fn control_commands_survive_panics_and_a_new_driver() {
     let panicking = Panicking { left };
     let b = Member::start_all(bind, panicking, control, None);
     until_true("a restarted loop publishes it", || {
-        Orders::from_word(again.load(Ordering::SeqCst)).generation() == generation
+        Orders::from_word(again.load(Ordering::SeqCst)).era() == generation
     });
     until_true("it restarted", || b.driver.snapshot().stats.restarts == 2);
     assert_eq!(b.driver.registers(), kept);
@@ -502,7 +500,7 @@ fn a_reload_keeps_the_identity_socket_and_counts() {
     assert!(a.replacer.pause(PATIENCE));
     let mut table = Table::private(1 << 20, &rules).unwrap();
     let now_ns = a.driver.clock().now_ns();
-    gabion_table::carry((&a.table, &[old]), (&mut table, &rules), now_ns);
+    gabion_table::carry(&a.table, &[old], &mut table, &rules, now_ns);
     let table = Arc::new(table);
     a.replacer.resume(Some(Next {
         table: Arc::clone(&table),

@@ -177,8 +177,14 @@ impl Clock {
     }
 
     /// Records a peer's [`Clock::report`], which it sent at its cluster time `sent_ns`.
-    pub(crate) fn on_report(&mut self, peer: u64, report: (i64, u64), sent_ns: u64, now_ns: u64) {
-        let (offset_ms, age_ms) = report;
+    pub(crate) fn on_report(
+        &mut self,
+        peer: u64,
+        offset_ms: i64,
+        age_ms: u64,
+        sent_ns: u64,
+        now_ns: u64,
+    ) {
         self.hosts
             .on_report(peer, offset_ms, age_ms, sent_ns, now_ns);
     }
@@ -389,7 +395,7 @@ mod tests {
             for i in 0..truth.len() {
                 for j in (0..truth.len()).filter(|j| *j != i) {
                     clocks[i].sample(j as u64, truth[j] - truth[i], MS, now);
-                    clocks[i].on_report(j as u64, (0, now / MS), now, now);
+                    clocks[i].on_report(j as u64, 0, now / MS, now, now);
                 }
                 let before = clocks[i].offset_ns();
                 if let Some(c) = clocks[i].adjust(
@@ -448,7 +454,7 @@ mod tests {
         clock.sample(1, hour, MS, 0);
         assert_eq!(clock.adjust(at(FIRST_ADJUST_NS), false, 2), None);
         assert!(!clock.is_compared(), "the member would report ready");
-        clock.on_report(1, (0, 5_000), hour as u64 + SECOND, SECOND);
+        clock.on_report(1, 0, 5_000, hour as u64 + SECOND, SECOND);
         let correction = clock.adjust(at(2 * SECOND), false, 2);
         assert_eq!(correction.map(|c| c.offset_ns), Some(hour));
     }
@@ -458,7 +464,7 @@ mod tests {
         let mut clock = Clock::new(&Tunables::default(), SECOND, 0, 0);
         clock.read_host(0, at(0));
         for peer in [1, 2] {
-            clock.on_report(peer, (0, 0), 0, 0);
+            clock.on_report(peer, 0, 0, 0, 0);
             clock.sample(peer, -6 * SECOND as i64, MS, 7 * SECOND);
         }
         let correction = clock.adjust(at(7 * SECOND), true, 3);

@@ -320,12 +320,12 @@ impl Ownership {
     /// As [`Ownership::ask`], for a request that must be ruled on within `patience_ns`.
     pub fn ask_within(
         &mut self,
-        request: (u64, Vec<Claim>),
+        ticket: u64,
+        claims: Vec<Claim>,
         patience_ns: u64,
         books: &mut dyn Books,
         times: Times,
     ) {
-        let (ticket, claims) = request;
         let (asker, _, mut step) = self.parts(books, times);
         asker.ask(ticket, claims, Vec::new(), patience_ns, &mut step);
     }

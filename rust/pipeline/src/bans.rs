@@ -211,9 +211,9 @@ impl Batch {
             if earlier.any(|other| other.rule == check.rule && other.key == check.key) {
                 continue;
             }
-            let options = (ban.seconds, ban.after);
+            let subject = (ban.scope, check.key);
             let (state, until_ms) =
-                match keys.strike((ban.scope, check.key), options, now_ns / MS_NS) {
+                match keys.strike(subject, ban.seconds, ban.after, now_ns / MS_NS) {
                     Struck::Counted => (BanState::Clear, None),
                     Struck::Began(until_ms) => (BanState::Began, Some(until_ms)),
                     Struck::Banned(until_ms) => (BanState::Banned, Some(until_ms)),

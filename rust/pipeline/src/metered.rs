@@ -476,7 +476,7 @@ impl<'s, M: Mem> Offsets<'s, M> {
         } else if self.refunded > 0 {
             let units = narrow(hits.div_ceil(self.unit));
             let limit = narrow(self.limit / self.unit);
-            table.net_wait_ns(index, self.row(), (units, limit), now_ns)
+            table.net_wait_ns(index, self.row(), units, limit, now_ns)
         } else {
             None
         }

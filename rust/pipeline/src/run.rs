@@ -129,7 +129,7 @@ impl Batch {
             self.charges.push(charge);
         }
         let now_ns = now_ns(zone);
-        if has_exceptions(table) && is_exception((store, table), checks, now_ns) {
+        if has_exceptions(table) && is_exception(store, table, checks, now_ns) {
             return Progress::Selected;
         }
         admit(table, checks, &mut self.charges, now_ns, count)
@@ -175,7 +175,7 @@ impl Batch {
             return Progress::Selected;
         };
         let now_ns = now_ns();
-        if has_exceptions(table) && is_exception((store, table), self.hold(check), now_ns) {
+        if has_exceptions(table) && is_exception(store, table, self.hold(check), now_ns) {
             return Progress::Selected;
         }
         let mut charges = [charge];
@@ -266,11 +266,7 @@ fn has_exceptions(table: &Table<impl Mem>) -> bool {
 /// rare.
 #[cold]
 #[inline(never)]
-fn is_exception<S: Store>(
-    (store, table): (&S, &Table<S::Mem>),
-    checks: &[Check],
-    now_ns: u64,
-) -> bool {
+fn is_exception<S: Store>(store: &S, table: &Table<S::Mem>, checks: &[Check], now_ns: u64) -> bool {
     let mut rules = checks.iter().map(|check| check.index);
     if table.has_any_refunds() && rules.any(|rule| table.has_refunds(rule)) {
         return true;

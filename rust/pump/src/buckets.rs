@@ -351,10 +351,8 @@ impl Buckets {
             if interval.after_ns(Interval::LIVE) <= now_ns {
                 continue;
             }
-            let (known, known_first_ns) = m
-                .node
-                .own_hits(rule, key, interval)
-                .unwrap_or((0, first_ns));
+            let own = m.node.own_hits(rule, key, interval);
+            let (known, known_first_ns) = own.unwrap_or((0, first_ns));
             let mut base = self.bases.get(rule, interval.start_ns, key);
             // The base is the announced hits that this row lacks. A new row lacks all of them.
             let least = if claimed {
@@ -368,8 +366,7 @@ impl Buckets {
             }
             // The node may have evicted its record of when the base's hits came. They are then
             // dated at the start of the interval, which can forgive debt but invents none.
-            let undated = base > 0 && known == 0;
-            let first_ns = if undated {
+            let first_ns = if base > 0 && known == 0 {
                 interval.start_ns
             } else {
                 first_ns.min(known_first_ns)
@@ -385,22 +382,29 @@ impl Buckets {
         if raised && let Some(before) = refunded_debt {
             self.add_to_refunded_debt(m, rule, key, before, new_hits);
         }
-        // If the row has no hits in the current interval, any announced ones are from an earlier
-        // row, or precede a change of rate. They become the base for the row's next hits.
-        let current = series.at(now_ns);
-        if !row
-            .intervals()
-            .any(|(at_ns, _)| series.at(at_ns) == current)
-            && let Some((known, _)) = m.node.own_hits(rule, key, current)
-        {
-            self.bases.set(rule, current.start_ns, key, known);
-        }
+        self.rebase_current(m, row, series.at(now_ns));
         if rebased && m.table.has_refunds(rule) {
             // Before the base was set, a replay may have mistaken this row's new refunds for ones
             // that were announced already, so the key is replayed again.
             self.replay(m, rule, key, false);
         }
         raised
+    }
+
+    /// If a row has no hits in the `current` interval, any announced ones are from an earlier row,
+    /// or precede a change of rate. They become the base for the row's next hits.
+    fn rebase_current<T: Counters + ?Sized>(
+        &mut self,
+        m: &Member<'_, T>,
+        row: &DirtyRow,
+        current: Interval,
+    ) {
+        let has_hits = row
+            .intervals()
+            .any(|(at_ns, _)| current.at(at_ns) == current);
+        if !has_hits && let Some((known, _)) = m.node.own_hits(row.rule, row.key, current) {
+            self.bases.set(row.rule, current.start_ns, row.key, known);
+        }
     }
 
     /// Returns the current interval and its base for a key that was reset, so that the caller can

@@ -117,7 +117,14 @@ pub trait Counters {
 
     /// The verdict on (hits, limit) without charging them, and by the whole limit, even where
     /// `pace: strict` gives each member only a share of it.
-    fn peek(&self, _rule: RuleIdx, _key: Key, _ask: (u32, u32), _now_ns: u64) -> Option<Verdict> {
+    fn peek(
+        &self,
+        _rule: RuleIdx,
+        _key: Key,
+        _hits: u32,
+        _limit: u32,
+        _now_ns: u64,
+    ) -> Option<Verdict> {
         None
     }
 
@@ -246,9 +253,16 @@ macro_rules! delegate_by_rule {
             Table::export_key(table, within, key, now_ns, &mut |row| f(DirtyRow { rule, ..row }))
         }
 
-        fn peek(&self, rule: RuleIdx, key: Key, ask: (u32, u32), now_ns: u64) -> Option<Verdict> {
+        fn peek(
+            &self,
+            rule: RuleIdx,
+            key: Key,
+            hits: u32,
+            limit: u32,
+            now_ns: u64,
+        ) -> Option<Verdict> {
             let (table, rule) = $route(self, rule)?;
-            Table::net_verdict(table, rule, key, ask, now_ns)
+            Table::net_verdict(table, rule, key, hits, limit, now_ns)
         }
 
         fn prefetch_rows(&self, rule: RuleIdx, keys: &[Key]) {

@@ -19,7 +19,7 @@
 //!
 //! A scope is *shared* if its rule is replicated. A *manual* entry is a ban or an exemption that an
 //! operator has made, of a key or of a network of clients. A *tombstone* in the node's log records
-//! a reset, which forgives a key's hits. `orders_head` is the position of the end of that log.
+//! a reset, which forgives a key's hits. `control_head` is the position of the end of that log.
 
 use std::collections::BTreeMap;
 
@@ -156,7 +156,7 @@ impl Exchange {
     /// Lifts the bans that this member began after a key was reset elsewhere, but before it learned
     /// of the reset. They were caused by hits that are forgiven. spec: ban-10
     fn lift_mistaken(&mut self, keys: &DeniedKeys, node: &Node, now_ms: u64) {
-        let applied = std::mem::replace(&mut self.applied_cursor, node.orders_head());
+        let applied = std::mem::replace(&mut self.applied_cursor, node.control_head());
         if self.begun.is_empty() || applied == self.applied_cursor {
             return;
         }
@@ -185,7 +185,7 @@ impl Exchange {
     /// Copies the node's new bans, exemptions and liftings into the table, and returns whether
     /// there were any. Liftings are held back while the caller `waits` for rows to be reset.
     fn merge_bans(&mut self, keys: &DeniedKeys, node: &Node, waits: bool, now_ms: u64) -> bool {
-        let head = node.orders_head();
+        let head = node.control_head();
         let mut has_changed = false;
         if self.register_cursor < head {
             for entry in node.manual_since(self.register_cursor) {
@@ -258,7 +258,7 @@ impl Exchange {
                 first_ms = first_ms.min(report.strikes.at_ms());
             }
         }
-        keys.set_remote(denials, (count, Dated::new(first_ms, strikes)), now_ms);
+        keys.set_remote(denials, count, Dated::new(first_ms, strikes), now_ms);
     }
 }
 

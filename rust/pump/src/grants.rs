@@ -220,7 +220,9 @@ impl Grants {
     /// `books` can borrow it.
     pub fn turn<T: Counters + ?Sized>(
         &mut self,
-        (table, pump, node): (&T, &mut Pump, &mut Node),
+        table: &T,
+        pump: &mut Pump,
+        node: &mut Node,
         has_peer_set: bool,
         now: Now,
     ) -> Vec<(u64, Vec<Ruling>)> {
@@ -331,7 +333,7 @@ impl Grants {
             Command::Configure(..) | Command::Share(_) | Command::Release(..) => {}
             Command::Ask(ticket, claims) => ownership.ask(ticket, claims, books, times),
             Command::AskWithin(ticket, claims, patience_ns) => {
-                ownership.ask_within((ticket, claims), patience_ns, books, times);
+                ownership.ask_within(ticket, claims, patience_ns, books, times);
             }
             Command::Hold(ticket, claims) => ownership.hold(ticket, &claims, books, times),
             Command::End(ticket, index, how) => ownership.end((ticket, index), how, books, times),

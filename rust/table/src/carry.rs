@@ -86,8 +86,10 @@ pub struct Carried {
 /// Migrates the live rows of `old` into the fresh table `new`, which must not be in use yet. `old`
 /// is only read, and may be in use.
 pub fn carry<M: Mem>(
-    (old, old_rules): (&Arc<Table<M>>, &[SubSpec]),
-    (new, new_rules): (&mut Table<M>, &[SubSpec]),
+    old: &Arc<Table<M>>,
+    old_rules: &[SubSpec],
+    new: &mut Table<M>,
+    new_rules: &[SubSpec],
     now_ns: u64,
 ) -> Carried {
     new.inherit(new_rules, old, old_rules);

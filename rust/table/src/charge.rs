@@ -147,10 +147,7 @@ impl<M: Mem> Table<M> {
             if view.epoch != now_epoch || view.head_age != 0 || view.void {
                 // The head is not in the current epoch, so its count may have to be saved first.
                 if let Err(head) = self.close(sub, plan, fmt, spot, &view) {
-                    if !fmt.same_owner(head, spot.head) {
-                        return None;
-                    }
-                    spot.head = head;
+                    spot.head = fmt.same_owner(head, spot.head).then_some(head)?;
                     continue;
                 }
             }
@@ -160,10 +157,8 @@ impl<M: Mem> Table<M> {
             let count = view.current.saturating_add(u64::from(hits));
             // spec: adm-3. One CAS from the head that everything above was computed from.
             let new = fmt.with(spot.head, view.epoch, count.min(fmt.count_max()));
-            match self
-                .mem
-                .cas(sub.row(spot.line_index) + HEAD, spot.head, new)
-            {
+            let at = sub.row(spot.line_index) + HEAD;
+            match self.mem.cas(at, spot.head, new) {
                 Ok(_) => {
                     self.mark_reserved(spot.line_index);
                     let used = view.used.saturating_add(u64::from(hits));

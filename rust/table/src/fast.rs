@@ -300,10 +300,10 @@ impl<M: Mem> Table<M> {
 
     /// Charges a token bucket, and adds the hits to the count that is replicated.
     ///
-    /// The row groups its local hits by *interval*, a short interval. It has a count and the time
-    /// of the first hit for each of the last two intervals, chosen by the interval's parity. The
-    /// time is recorded before the head changes, so that the gossip thread never sees a debt
-    /// without its interval.
+    /// The row groups its local hits by interval of time. It has a count and the time of the first
+    /// hit for each of the last two intervals, chosen by the interval's parity. The time is
+    /// recorded before the head changes, so that the gossip thread never sees a debt without its
+    /// interval.
     #[inline(always)]
     fn commit_bucket(&self, fit: Fit<'_>, plan: &GcraPlan, hits: u32, now_ns: u64) -> Option<()> {
         let Fit { sub, spot, head } = fit;

@@ -124,7 +124,7 @@ mod tests {
         table.publish_remote_or_claim(0, key(4), epoch, 9, later);
         scrub_all(&table, later);
         let mut heir = Table::private(1 << 21, &rules).unwrap();
-        crate::carry((&table, &rules), (&mut heir, &rules), later);
+        crate::carry(&table, &rules, &mut heir, &rules, later);
         for table in [&*table, &heir] {
             let previous = |at_ns| [1, 2, 3, 4, 5].map(|of| table.read_previous(0, key(of), at_ns));
             assert_eq!(previous(later), [27, 8, 20, 9, 0]);

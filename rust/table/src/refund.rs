@@ -85,33 +85,33 @@ impl<M: Mem> Table<M> {
         plan.sum(&charged, into_ns) - plan.sum(&net, into_ns)
     }
 
-    /// The time until the (hits, limit) of `ask` fit in a window, allowing for refunds.
+    /// The time until `hits` fit under `limit` in a window, allowing for refunds.
     pub fn net_wait_ns(
         &self,
         rule: RuleIdx,
         key: Key,
-        ask: (u32, u32),
+        hits: u32,
+        limit: u32,
         now_ns: u64,
     ) -> Option<u64> {
         let (sub, plan) = self.window(rule)?;
         let (_, net) = self.net_history(sub, plan, key, now_ns);
-        let (hits, limit) = ask;
         let plan = plan.with_limit(limit);
         let (_, into_ns) = plan.split(now_ns);
         Some(plan.wait_ns(&net, into_ns, hits))
     }
 
-    /// The verdict on (hits, limit) after refunds, without charging. The part of the limit that a
-    /// `strict` rule allots to this member is not checked. `None` if the hits would be admitted
-    /// uncounted, as under a broken clock.
+    /// The verdict on `hits` under `limit` after refunds, without charging. The part of the limit
+    /// that a `strict` rule allots to this member is not checked. `None` if the hits would be
+    /// admitted uncounted, as under a broken clock.
     pub fn net_verdict(
         &self,
         rule: RuleIdx,
         key: Key,
-        ask: (u32, u32),
+        hits: u32,
+        limit: u32,
         now_ns: u64,
     ) -> Option<Verdict> {
-        let (hits, limit) = ask;
         let refunded = self.refunded(rule, key, now_ns);
         // The row still counts the refunded hits, so the limit is raised by as many.
         let raised = u32::try_from(u64::from(limit) + refunded).unwrap_or(u32::MAX);
@@ -124,7 +124,8 @@ impl<M: Mem> Table<M> {
             verdict.reading.limit = limit;
             verdict.reading.used = verdict.reading.used.saturating_sub(refunded);
             verdict.retry_after_ns = if denied {
-                self.net_wait_ns(rule, key, ask, now_ns).unwrap_or(0)
+                self.net_wait_ns(rule, key, hits, limit, now_ns)
+                    .unwrap_or(0)
             } else {
                 0
             };
@@ -134,7 +135,7 @@ impl<M: Mem> Table<M> {
 
     /// Refunds up to `hits` of a key's usage under `limit`, and returns how many. A rule whose
     /// limit members divide into shares (`strict`) refunds none.
-    pub fn refund(&self, rule: RuleIdx, key: Key, (hits, limit): (u32, u32), now_ns: u64) -> u32 {
+    pub fn refund(&self, rule: RuleIdx, key: Key, hits: u32, limit: u32, now_ns: u64) -> u32 {
         let Some(sub) = self.sub(rule).filter(|sub| !sub.shares) else {
             return 0;
         };

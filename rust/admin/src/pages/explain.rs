@@ -434,7 +434,7 @@ fn preview_override<A: Admin>(
     hits: u32,
 ) -> Option<Preview> {
     let (table, at) = limit.state.table?;
-    let verdict = table.net_verdict(at, known.key, (hits, known.limit), admin.now_ns())?;
+    let verdict = table.net_verdict(at, known.key, hits, known.limit, admin.now_ns())?;
     let reading = verdict.reading;
     let is_denied = verdict.outcome == Outcome::Denied;
     let applied = AppliedRule {

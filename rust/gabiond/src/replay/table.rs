@@ -106,7 +106,7 @@ impl GrowingTable {
     fn renew(&mut self, now_ns: u64) -> Result<(), String> {
         let mut fresh = allocate(self.bytes, &self.specs)?;
         let specs = &self.specs[..];
-        carry((&self.counters, specs), (&mut fresh, specs), now_ns);
+        carry(&self.counters, specs, &mut fresh, specs, now_ns);
         if let Some(keys) = self.counters.denied_keys() {
             fresh.set_denied_keys(Arc::clone(keys));
         }

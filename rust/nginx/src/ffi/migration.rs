@@ -130,8 +130,10 @@ impl<'c> ZoneCopy<'c> {
     fn add(&mut self, zone: &'c SharedZone, plan: &'c ZonePlan) {
         let before = Fingerprints::of(&zone.table);
         let carried = carry(
-            (&zone.table, &plan.subs),
-            (&mut self.table, &self.plan.subs),
+            &zone.table,
+            &plan.subs,
+            &mut self.table,
+            &self.plan.subs,
             now_ns(self.zone),
         );
         self.rows += carried.rows;
@@ -143,8 +145,10 @@ impl<'c> ZoneCopy<'c> {
     fn complete(&mut self) {
         for source in &self.sources {
             let carried = carry_changes(
-                (&source.zone.table, &source.plan.subs),
-                (&mut self.table, &self.plan.subs),
+                &source.zone.table,
+                &source.plan.subs,
+                &mut self.table,
+                &self.plan.subs,
                 &source.before,
                 now_ns(self.zone),
             );

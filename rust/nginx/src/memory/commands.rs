@@ -76,7 +76,7 @@ pub(crate) fn standing<M: Mem + Send + Sync + 'static>(zones: Vec<NamedZone<M>>)
         for (rule, names) in rules.iter().enumerate() {
             eras.push(GenerationEntry {
                 limiter: names.limiter,
-                era: zone.era(rule),
+                generation: zone.era(rule),
             });
         }
     }
@@ -266,7 +266,10 @@ mod tests {
         assert_eq!(seen(0, 1, 1, Some(2)), (7, Some(Share::OFF)));
         assert_eq!(seen(1, 0, 0, Some(2)), (0, Some(Share::OFF)));
         let kept = standing(zones.to_vec()).kept;
-        assert_eq!((kept.era(10), kept.era(20), kept.flags().len()), (7, 0, 0));
+        assert_eq!(
+            (kept.generation(10), kept.generation(20), kept.flags().len()),
+            (7, 0, 0)
+        );
         // After a reload gives the rule another flag, the old flag's setting does not apply.
         assert_eq!(seen(1, 0, 0, Some(3)), (0, None));
     }

@@ -246,10 +246,10 @@ impl Node {
             // origins let it fetch them.
             self.repair.list_all(link_id, self.forwarding.is_active());
         }
-        let report = (status.host_offset_ms, status.clock_age_ms);
         self.clock.on_report(
             header.node,
-            report,
+            status.host_offset_ms,
+            status.clock_age_ms,
             header.sent_at_us * 1_000,
             self.cx.now.mono_ns,
         );

@@ -73,14 +73,8 @@ fn a_reset_spreads_within_a_round_trip_and_is_not_repeated() {
     assert_eq!(registers_out(&net), sent);
     // The change is reported once, with its current value.
     let orders: Vec<Order> = net.members[0].node.control_since(0).collect();
-    let (limiter, generation) = (api(), raised);
-    assert_eq!(
-        orders,
-        [Order::Era {
-            limiter,
-            generation
-        }]
-    );
+    let (limiter, era) = (api(), raised);
+    assert_eq!(orders, [Order::Era { limiter, era }]);
     let head = net.members[0].node.control_head();
     assert_eq!(net.members[0].node.control_since(head).count(), 0);
 }

@@ -248,7 +248,7 @@ fn memory_comes_back_when_epochs_end() {
     net.run(5 * SECOND);
     for m in &net.members {
         let s = m.node.stats();
-        assert_eq!((s.cells, s.groups), (0, 0));
+        assert_eq!((s.cells, s.shelves), (0, 0));
         assert!(s.cell_bytes < 1_500_000, "{} bytes kept", s.cell_bytes);
     }
 }

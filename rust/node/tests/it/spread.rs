@@ -188,7 +188,7 @@ fn a_rolling_change_of_rules_leaks_nothing() {
         assert!(net.all_see(0, key(77), epoch, 5), "generation {generation}");
         net.run(16 * SECOND);
         assert_eq!(
-            sum(&net, |s| s.cells + s.groups),
+            sum(&net, |s| s.cells + s.shelves),
             0,
             "generation {generation}"
         );

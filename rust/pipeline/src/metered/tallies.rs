@@ -144,6 +144,6 @@ impl Check {
         now_ns: u64,
     ) -> u32 {
         let row = tally.key(self.key);
-        table.refund(self.index, row, (narrow(units), limit), now_ns)
+        table.refund(self.index, row, narrow(units), limit, now_ns)
     }
 }

@@ -283,7 +283,7 @@ impl<'t, M: Mem> Plans<'t, M> {
             let scale = u64::from(other.scale);
             if check.refund {
                 let parts = narrow(check.hits.saturating_mul(scale));
-                self.table.refund(self.rule, row, (parts, 0), self.now_ns);
+                self.table.refund(self.rule, row, parts, 0, self.now_ns);
             } else if hits > 0 {
                 let parts = hits.saturating_mul(scale);
                 // The marker must outlast this debt too. If all markers drained first, the next

@@ -143,13 +143,8 @@ impl Buckets {
         let lasts_long = own_row && debt > plan.ticks(series.after_ns(RENEW_INTERVALS));
         if lasts_long && let Some(long) = long {
             let interval = long.at(now_ns);
-            m.node.record(
-                rule,
-                key,
-                interval,
-                replay.coarse_checkpoint(interval, debt),
-                m.now,
-            );
+            let checkpoint = replay.coarse_checkpoint(interval, debt);
+            m.node.record(rule, key, interval, checkpoint, m.now);
         }
         let used = debt.div_ceil(1 << plan.tick_shift());
         self.saw_half_used |= used >= u64::from(plan.burst() / 2);

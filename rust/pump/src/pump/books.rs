@@ -268,7 +268,7 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
         let verdict = self
             .m
             .table
-            .peek(rule, key, (claim.hits, claim.limit), now_ns)?;
+            .peek(rule, key, claim.hits, claim.limit, now_ns)?;
         if verdict.outcome == Outcome::Denied {
             // The checkpoint gives the other members this debt, so that they can deny without
             // asking.
@@ -372,7 +372,7 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
             return 0;
         };
         let Member { table, now, .. } = self.m;
-        let peek = |hits| table.peek(rule, key, (hits, claim.limit), now.cluster_ns);
+        let peek = |hits| table.peek(rule, key, hits, claim.limit, now.cluster_ns);
         let Some(verdict) = peek(claim.hits) else {
             return 0;
         };

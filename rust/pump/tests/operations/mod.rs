@@ -102,7 +102,7 @@ fn hits_in_a_replaced_table_reach_its_successor_without_waiting_for_the_scrub() 
     assert!(member.hit(1, 10));
     let mut successor = Table::private(1 << 20, &rules).unwrap();
     let old = Arc::new(std::mem::replace(&mut member.table, successor));
-    carry((&old, &rules), (&mut member.table, &rules), member.at_ns);
+    carry(&old, &rules, &mut member.table, &rules, member.at_ns);
     successor = std::mem::replace(&mut member.table, Arc::into_inner(old).unwrap());
     assert!(member.hit(1, 3));
     pair.run(SECOND);
@@ -178,8 +178,7 @@ fn a_new_leader_never_frees_the_row_of_a_reset_bucket_whose_rate_has_changed() {
                 let member = &mut pair.members[at];
                 let fresh = Table::private(1 << 20, &rules).unwrap();
                 let old = Arc::new(std::mem::replace(&mut member.table, fresh));
-                let new = (&mut member.table, &rules[..]);
-                carry((&old, &member.rules), new, member.at_ns);
+                carry(&old, &member.rules, &mut member.table, &rules, member.at_ns);
                 member.rules.clone_from(&rules);
                 member.new_leader(session);
                 let row = row_of_key(&pair);

@@ -17,7 +17,7 @@ fn bucket() -> Vec<SubSpec> {
 }
 
 fn refund(member: &Member, hits: u32) -> u32 {
-    member.table.refund(0, key(1), (hits, BURST), member.at_ns)
+    member.table.refund(0, key(1), hits, BURST, member.at_ns)
 }
 
 // spec: bud-7
@@ -130,7 +130,7 @@ fn a_refund_that_arrived_before_the_mark_counts_after_a_local_refund() {
     assert_eq!(member.used(1), 600);
     // The pump meets some of these rows before the mark's.
     assert!((2..50).all(|n| member.hit(n, 10)));
-    assert_eq!(member.table.refund(0, key(2), (5, BURST), member.at_ns), 5);
+    assert_eq!(member.table.refund(0, key(2), 5, BURST, member.at_ns), 5);
     pair.run(SECOND);
     assert_eq!(pair.members[0].used(1), 100);
 }
@@ -146,7 +146,7 @@ fn a_small_refund_reaches_the_peer_as_soon_as_the_last_hit_did() {
             assert_eq!(refund(&pair.members[0], 1), 1);
             pair.run(SECOND / 200);
             let peer = &pair.members[1];
-            let verdict = peer.table.net_verdict(0, key(1), (0, BURST), peer.at_ns);
+            let verdict = peer.table.net_verdict(0, key(1), 0, BURST, peer.at_ns);
             assert_eq!(verdict.unwrap().reading.used, u64::from(BURST - refunded));
         }
     }

@@ -95,8 +95,7 @@ impl Trial {
         let (member, rules) = (&mut self.pair.members[at], bucket(self.per_second));
         let fresh = Table::private(1 << 20, &rules).unwrap();
         let old = Arc::new(std::mem::replace(&mut member.table, fresh));
-        let new = (&mut member.table, &rules[..]);
-        carry((&old, &member.rules), new, member.at_ns);
+        carry(&old, &member.rules, &mut member.table, &rules, member.at_ns);
         self.session += 1;
         member.rules = rules;
         member.new_leader(self.session);
@@ -387,9 +386,10 @@ fn a_lowered_rate_holds_from_its_change_until_the_old_intervals_are_long_gone() 
             // Both at once, so that neither knows of the other's hits.
             for member in &trial.pair.members {
                 assert!(member.hit(1, 3 + refunded));
-                let refund = (refunded, BURST);
                 assert_eq!(
-                    member.table.refund(0, key(1), refund, member.at_ns),
+                    member
+                        .table
+                        .refund(0, key(1), refunded, BURST, member.at_ns),
                     refunded
                 );
                 trial.debt += 3.0;

@@ -51,8 +51,10 @@ fn fingerprint<M: Mem>(table: &Table<M>, row: Row<'_>) -> u64 {
 /// Copies again the rows of `old` that have changed since it had the fingerprints `before`. `new`
 /// must not be in use yet. If nothing charges `old` meanwhile, `new` then has all its hits.
 pub fn carry_changes<M: Mem>(
-    (old, old_rules): (&Arc<Table<M>>, &[SubSpec]),
-    (new, new_rules): (&mut Table<M>, &[SubSpec]),
+    old: &Arc<Table<M>>,
+    old_rules: &[SubSpec],
+    new: &mut Table<M>,
+    new_rules: &[SubSpec],
     before: &Fingerprints,
     now_ns: u64,
 ) -> Carried {

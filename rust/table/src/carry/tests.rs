@@ -79,7 +79,7 @@ fn counts_follow_their_rule_into_a_table_of_another_size_and_order() {
     hit(&old, 1, key(2), 4, NOW_NS + 3 * SECOND_NS);
     hit(&old, 2, key(3), 1, NOW_NS + 3 * SECOND_NS);
     let now_ns = NOW_NS + 3 * SECOND_NS + 5;
-    let carried = carry((&old, &old_rules), (&mut new, &new_rules), now_ns);
+    let carried = carry(&old, &old_rules, &mut new, &new_rules, now_ns);
     assert_eq!(carried.rows, 2, "the rule that is gone is not carried");
     assert_eq!(carried.left_rows, 0);
     for second in [0, 57, 58, 60, 63] {
@@ -108,7 +108,7 @@ fn remote_totals_are_carried_too() {
         let epoch = rules[usize::from(rule)].plan.epoch_of(NOW_NS);
         old.publish_remote(rule, key(1), epoch, 5, NOW_NS);
     }
-    carry((&old, &rules), (&mut new, &rules), NOW_NS);
+    carry(&old, &rules, &mut new, &rules, NOW_NS);
     for rule in 0..2 {
         assert_eq!(new.read(rule, key(1), NOW_NS).used, 7, "rule {rule}");
         // What was charged stays charged: the same total again changes nothing.
@@ -128,11 +128,11 @@ fn another_limit_keeps_what_was_used_whatever_the_layout() {
     let (old, mut new) = tables(&narrow, &wide, 1 << 18);
     assert_eq!(remaining(&old, 0, key(1), NOW_NS), 10);
     assert_eq!(remaining(&old, 1, key(1), NOW_NS), 10);
-    carry((&old, &narrow), (&mut new, &wide), NOW_NS);
+    carry(&old, &narrow, &mut new, &wide, NOW_NS);
     assert_eq!(new.read(1, key(1), NOW_NS).used, 10);
     assert_eq!(remaining(&new, 0, key(1), NOW_NS), 10, "20 deep, 10 used");
     let (new, mut back) = (Arc::new(new), Table::private(1 << 18, &narrow).unwrap());
-    carry((&new, &wide), (&mut back, &narrow), NOW_NS);
+    carry(&new, &wide, &mut back, &narrow, NOW_NS);
     assert_eq!(remaining(&back, 0, key(1), NOW_NS), 0);
     assert_eq!(remaining(&back, 1, key(1), NOW_NS), 0);
 }
@@ -155,7 +155,7 @@ fn dead_counts_are_left_behind() {
     let (old, mut new) = tables(&rules, &rules, 1 << 18);
     hit(&old, 0, key(1), 1, NOW_NS);
     let later_ns = NOW_NS + 100 * SECOND_NS;
-    let carried = carry((&old, &rules), (&mut new, &rules), later_ns);
+    let carried = carry(&old, &rules, &mut new, &rules, later_ns);
     assert_eq!(carried, Carried::default());
     assert_eq!(new.stats().live, 0);
 }
@@ -224,7 +224,7 @@ fn exhausted_keys_come_first_into_a_table_that_is_too_small() {
     for i in 0..exhausted {
         remaining(&old, 0, key(i * 7 % (4 * capacity)), NOW_NS);
     }
-    let carried = carry((&old, &rules), (&mut new, &rules), NOW_NS);
+    let carried = carry(&old, &rules, &mut new, &rules, NOW_NS);
     assert_eq!(carried.left_exhausted, 0, "{carried:?}");
     let lost = carried.left_rows + new.stats().evicted_rows;
     assert!(
@@ -302,10 +302,10 @@ fn hits_that_arrive_during_a_copy_are_carried_once() {
     hit_all(&[0, 1, 2], 2);
     let before = Fingerprints::of(&old);
     hit_all(&[1], 3);
-    carry((&old, &rules), (&mut new, &rules), NOW_NS);
+    carry(&old, &rules, &mut new, &rules, NOW_NS);
     hit_all(&[2, 3], 4);
-    assert_eq!(old.refund(0, key(2), (1, 20), NOW_NS), 1);
-    let carried = carry_changes((&old, &rules), (&mut new, &rules), &before, NOW_NS);
+    assert_eq!(old.refund(0, key(2), 1, 20, NOW_NS), 1);
+    let carried = carry_changes(&old, &rules, &mut new, &rules, &before, NOW_NS);
     // Three keys of three rules, the refund, and the mark that the rule has refunds.
     assert_eq!(carried.rows, 3 * 3 + 2);
     assert_eq!(new.refunded(0, key(2), NOW_NS), 1);

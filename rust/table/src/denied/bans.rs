@@ -47,7 +47,7 @@ impl DeniedKeys {
     /// The `true` passed to `claim`, here and below, selects the rows that are set aside for rules
     /// with `ban`. `update` changes one word by compare-and-swap, and returns the new value if it
     /// did.
-    pub fn strike(&self, subject: Subject, (seconds, needed): (u32, u32), now_ms: u64) -> Struck {
+    pub fn strike(&self, subject: Subject, seconds: u32, needed: u32, now_ms: u64) -> Struck {
         let Some(row) = self.claim(subject, true, now_ms) else {
             self.count_dropped();
             return Struck::Full;

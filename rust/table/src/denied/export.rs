@@ -80,7 +80,7 @@ impl DeniedKeys {
     }
 
     /// Stores one peer's `latest` denials, with the `count` and the `strikes` of all peers.
-    pub fn set_remote(&self, latest: &Denials, (count, strikes): (u64, Dated), now_ms: u64) {
+    pub fn set_remote(&self, latest: &Denials, count: u64, strikes: Dated, now_ms: u64) {
         let subject = (latest.scope, latest.key);
         // The peer's clock may be ahead.
         let at_ms = latest.last_ms.min(now_ms);

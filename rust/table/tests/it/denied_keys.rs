@@ -42,7 +42,7 @@ fn the_latest_denials_are_listed_until_they_are_old() {
 #[test]
 fn no_flood_displaces_a_ban_and_a_full_table_says_so() {
     let keys = DeniedKeys::private().unwrap();
-    let strike = |n| keys.strike(subject(n), (600, 1), NOW_MS);
+    let strike = |n| keys.strike(subject(n), 600, 1, NOW_MS);
     assert!((0..30_000).all(|n| strike(n) == Struck::Began(NOW_MS + 600_000)));
     let dropped = (30_000..80_000)
         .filter(|n| strike(*n) == Struck::Full)
@@ -51,18 +51,18 @@ fn no_flood_displaces_a_ban_and_a_full_table_says_so() {
     (100_000..150_000).for_each(|n| deny(&keys, n, NOW_MS + 1));
     assert!((0..30_000).all(|n| is_banned(&keys, n, NOW_MS + 599_999)));
     assert!(!(100_000..150_000).any(|n| is_banned(&keys, n, NOW_MS + 1)));
-    let later = keys.strike(subject(200_000), (600, 1), NOW_MS + 600_000);
+    let later = keys.strike(subject(200_000), 600, 1, NOW_MS + 600_000);
     assert_eq!(later, Struck::Began(NOW_MS + 1_200_000));
 }
 
 #[test]
 fn threads_lose_no_denial_and_start_one_ban() {
     let keys = DeniedKeys::private().unwrap();
-    (0..500).for_each(|n| _ = keys.strike(subject(n), (600, 5), NOW_MS));
+    (0..500).for_each(|n| _ = keys.strike(subject(n), 600, 5, NOW_MS));
     let work = || {
         let begins = |n: &u64| {
             keys.record(subject(*n), (5, 600), NOW_MS, || Some(b""));
-            matches!(keys.strike(subject(*n), (600, 5), NOW_MS), Struck::Began(_))
+            matches!(keys.strike(subject(*n), 600, 5, NOW_MS), Struck::Began(_))
         };
         (0..500).filter(begins).count()
     };
@@ -78,8 +78,8 @@ fn threads_lose_no_denial_and_start_one_ban() {
 fn a_ban_from_a_clock_far_ahead_is_ignored() {
     let keys = DeniedKeys::private().unwrap();
     keys.merge_ban(subject(1), Dated::new(NOW_MS + 86_400_000, 600), NOW_MS);
-    keys.strike(subject(2), (600, 1), NOW_MS + 86_400_000);
+    keys.strike(subject(2), 600, 1, NOW_MS + 86_400_000);
     assert!(!is_banned(&keys, 1, NOW_MS) && !is_banned(&keys, 2, NOW_MS));
-    let begun = keys.strike(subject(2), (600, 1), NOW_MS);
+    let begun = keys.strike(subject(2), 600, 1, NOW_MS);
     assert_eq!(begun, Struck::Began(NOW_MS + 600_000));
 }

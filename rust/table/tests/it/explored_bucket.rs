@@ -76,7 +76,7 @@ fn the_driver_never_undoes_a_refund() {
     let world = world.before(|table| assert_eq!(charge_one(table, 0, key(1), 6, NOW_NS), ADMITTED));
     let (table, other) = (world.handle(), world.handle());
     let worker = Program::new("worker").then("refund", move || {
-        vec![table.refund(0, key(1), (5, 9), NOW_NS).into()]
+        vec![table.refund(0, key(1), 5, 9, NOW_NS).into()]
     });
     let driver = Program::new("driver").then("merge", move || {
         other.merge_net_level(0, key(1), 6 << 10, &|_, _| 0, NOW_NS);

@@ -56,7 +56,7 @@ fn a_change_of_rate_or_burst_keeps_the_hits_owed() {
     for (after, left) in [(rules(60, 100), 0), (rules(1, 3), 0), (rules(1, 130), 30)] {
         let (old, mut new) = (Arc::new(table(&rules(1, 100))), table(&after));
         assert_eq!(admitted(&old, START_NS), 100);
-        carry((&old, &rules(1, 100)), (&mut new, &after), START_NS);
+        carry(&old, &rules(1, 100), &mut new, &after, START_NS);
         assert_eq!(admitted(&new, START_NS), left);
     }
 }

@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use gabion_admit::exact::Ruling;
 use gabion_admit::{Pacing, Plan, Reading};
 use gabion_node::{
-    Config as NodeConfig, Effect, Input, LimiterSpec, Node, Note, Now, Progress, Record, Slot,
+    Config as NodeConfig, Effect, Input, Interval, LimiterSpec, Node, Note, Now, Progress, Record,
 };
 use gabion_pipeline::idle::{Idle, Rest};
 use gabion_pipeline::wake::{Allowance, HitWeight, PollSchedule};
@@ -389,7 +389,7 @@ impl Member {
         let plan @ Plan::Gcra(_) = &self.specs[usize::from(local)].plan else {
             return None;
         };
-        let (mut own, mut all, mut last) = (0, 0, None::<Slot>);
+        let (mut own, mut all, mut last) = (0, 0, None::<Interval>);
         self.node
             .each_record(local, key, &mut |slot, record| match record {
                 Record::Hits { hits, .. } if plan.epoch_of(slot.start_ns) == epoch => {
@@ -523,8 +523,10 @@ impl Member {
         }
         let now = self.now(now_ns);
         self.deliver(now, &[]);
-        let parts = (&self.table, &mut self.pump, &mut self.node);
-        self.rulings.extend(self.grants.turn(parts, true, now));
+        let rulings = self
+            .grants
+            .turn(&self.table, &mut self.pump, &mut self.node, true, now);
+        self.rulings.extend(rulings);
         if self
             .node
             .next_deadline()

@@ -16,11 +16,7 @@ impl Member {
         ));
         let old_specs = std::mem::replace(&mut self.specs, sub_specs(config, self.index));
         let cluster_ns = self.clock.cluster_ns(now_ns);
-        gabion_table::carry(
-            (&old, &old_specs),
-            (&mut self.table, &self.specs),
-            cluster_ns,
-        );
+        gabion_table::carry(&old, &old_specs, &mut self.table, &self.specs, cluster_ns);
     }
 
     /// Gives its running node and pump the rules of `config`, on a new table.
