@@ -1,7 +1,7 @@
 //! Calendar months in UTC, numbered from January 1970, for windows that reset on the first of each
 //! month.
 //!
-//! A rule with `window: calendar_month` uses a month as its *epoch*, the interval for which the
+//! A rule with `window: calendar_month` uses a month as its epoch, the interval for which the
 //! counter table keeps one count. The window arithmetic assumes that all epochs have one length.
 //! [`split`] therefore presents every month as 31 days long, and lets a shorter month start part of
 //! the way in. The time until the reset is then always that length minus the offset.

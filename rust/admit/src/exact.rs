@@ -4,15 +4,14 @@
 //! Under `pace: exact` one member, the key's *owner*, grants the key's quota to all others instead,
 //! so the lag cannot cause over-admission. For one request:
 //!
-//! 1. The *adapter* (the code that handles requests in nginx, Envoy, gabiond or the library)
-//!    suspends the request, and submits a [`Claim`] for each counter to the gossip thread.
+//! 1. The adapter suspends the request, and submits a [`Claim`] for each counter to the gossip
+//!    thread.
 //! 2. The gossip thread asks the owner, and returns a [`Ruling`]. If the owner does not answer
 //!    within the [`Timeout`], the member decides from its own counts, which is a [`Lapse`].
 //! 3. A grant keeps its hits from other requests for as long as its [`Hold`] says. The adapter then
 //!    reports an [`Ending`], which tells the owner whether the hits were charged.
 //!
-//! A *slot* is the weight that a request in flight holds on a key. The protocol between members is
-//! in `docs/spec/exact.md`.
+//! The protocol between members is in `docs/spec/exact.md`.
 //!
 //! Rules with a queue or a concurrency limit use the same values.
 

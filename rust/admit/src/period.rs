@@ -4,7 +4,7 @@
 //! A usage export asks for the counts of one period, usually after it has ended, so those counts
 //! are kept until the next period ends. `Periods` says when that is. spec: use-1
 //!
-//! Counts are kept in two places of bounded size: the *table*, in which requests charge one row per
+//! Counts are kept in two places of bounded size: the table, in which requests charge one row per
 //! key, and the gossip node's *store*, which has the counts of all members. When either is full,
 //! `Priority` decides whose counts are evicted, so that a flood of keys under a short rate limit
 //! cannot erase a monthly quota.

@@ -6,9 +6,9 @@
 //! algorithm is in a module of its own: `window`, and `gcra` for the token bucket, which uses the
 //! generic cell rate algorithm.
 //!
-//! Both algorithms divide time into *epochs* of equal length, numbered from 1970. A window keeps
-//! one count per epoch, so its epoch is one of its buckets, and a bucket is *closed* once its epoch
-//! has ended. A token bucket uses epochs only for replication.
+//! Both algorithms divide time into epochs of equal length, numbered from 1970. A window keeps one
+//! count per epoch, so its epoch is one of its buckets, and a bucket is *closed* once its epoch has
+//! ended. A token bucket uses epochs only for replication.
 
 use crate::{GcraPlan, Pacing, WindowPlan};
 use gabion_rule::{Algorithm, Sliding};

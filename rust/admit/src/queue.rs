@@ -1,13 +1,12 @@
 //! The values that an adapter and the gossip thread exchange about a request that may wait in a
 //! queue, for a slot or for quota, instead of being denied.
 //!
-//! Queues reuse the protocol of `pace: exact`. There the *adapter*, which handles requests,
-//! suspends a request and submits a [`Claim`] for each counter that it needs. One member, the key's
-//! *owner*, grants or denies each claim. To wait in a queue, the adapter adds a [`Queueing`] to its
-//! claims. The answer is an ordinary [`Ruling`], whose reading encodes the [`Exit`] from the queue.
+//! Queues reuse the protocol of `pace: exact`. There the adapter, which handles requests, suspends
+//! a request and submits a [`Claim`] for each counter that it needs. One member, the key's *owner*,
+//! grants or denies each claim. To wait in a queue, the adapter adds a [`Queueing`] to its claims.
+//! The answer is an ordinary [`Ruling`], whose reading encodes the [`Exit`] from the queue.
 //!
-//! A *slot* is what a request holds under a concurrency limit while it runs. A request's *turn* is
-//! the owner's grant, after which the request takes its slot or quota.
+//! A request's *turn* is the owner's grant, after which the request takes its slot or quota.
 
 use gabion_rule::Key;
 use gabion_rule::queue::{Queue, Tenant};

@@ -1,9 +1,8 @@
 //! The arithmetic of fixed and sliding windows: usage, remaining quota and waits.
 //!
-//! The counter table stores the counts, and calls `WindowPlan` to decide each charge. *Local* hits
-//! are those that this member admitted, and *remote* hits those of the rest of its cluster.
+//! The counter table stores the counts, and calls `WindowPlan` to decide each charge.
 //!
-//! Cluster time is divided into *epochs*, each one bucket long and numbered from 1970. The table
+//! Cluster time is divided into epochs, each one bucket long and numbered from 1970. The table
 //! keeps a count per epoch, and a bucket is *closed* once its epoch has ended. spec: adm-1
 //!
 //! A window of length W with buckets of length b has B = ceil(W / b) buckets, at most 64. The

@@ -2,16 +2,16 @@
 //!
 //! An adapter (the nginx module, or the runtime of the other hosts) passes a `DriverConfig` to
 //! `spawn`. The driver keeps it as a `Blueprint`, from which its loop builds two state machines:
-//! the *node* runs the gossip protocol, and the *pump* moves counts between the node and the
-//! counter table. A panic discards both, so the blueprint outlives the loop and builds them again.
-//! A reload replaces the blueprint's rules and settings, but keeps the member's identity.
+//! the node runs the gossip protocol, and the pump moves counts between the node and the counter
+//! table. A panic discards both, so the blueprint outlives the loop and builds them again. A reload
+//! replaces the blueprint's rules and settings, but keeps the member's identity.
 //!
 //! Each rule is described twice, in the same order: by a `SubSpec` for the table and the pump, and
-//! by a `LimiterSpec` for the node. A *limiter* is a rule's set of counters as gossip knows it.
+//! by a `LimiterSpec` for the node.
 //!
-//! A member's identity has three levels. The *node id* names the member. The *incarnation* names
-//! one run of it, under which peers file its counts. The *session* numbers the nodes within that
-//! run, so that peers know when its sequence numbers start over.
+//! A member's identity has three levels. The *node id* names the member. The incarnation names one
+//! run of it, under which peers file its counts. The *session* numbers the nodes within that run,
+//! so that peers know when its sequence numbers start over.
 
 use std::cell::Cell;
 use std::net::SocketAddr;

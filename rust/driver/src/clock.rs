@@ -1,10 +1,10 @@
 //! The cluster clock: local monotonic time plus an offset that the cluster agrees on.
 //!
 //! A reading costs one vDSO call and one atomic load, and setting the wall clock does not step it.
-//! The gossip protocol (the *node*) compares this clock with the peers', and computes corrections.
-//! The gossip thread (the *driver*) applies them at once (a step) or a little in each turn of its
-//! loop (slewing). Cluster time is not strictly monotonic: a step can set it back, and so can
-//! slewing, by one turn's adjustment, which is typically microseconds.
+//! The node compares this clock with the peers', and computes corrections. The driver applies them
+//! at once (a step) or a little in each turn of its loop (slewing). Cluster time is not strictly
+//! monotonic: a step can set it back, and so can slewing, by one turn's adjustment, which is
+//! typically microseconds.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 

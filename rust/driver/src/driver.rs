@@ -1,10 +1,9 @@
 //! Starts the gossip thread, supervises its loop and provides the handle to it.
 //!
-//! The *driver* is the thread that shares this member's counts with its peers. Each iteration of
-//! its loop, called a *turn*, moves counts between the counter table, the gossip state machine (the
-//! *node*) and the UDP socket. The program that embeds the limiter (the *adapter*) calls `spawn`
-//! once, and keeps the `DriverHandle`. The handle reaches the loop in two ways: settings and status
-//! go through `Shared`, and commands that need an answer go through a channel.
+//! Each iteration of its loop, called a *turn*, moves counts between the counter table, the node
+//! and the UDP socket. The program that embeds the limiter (the adapter) calls `spawn` once, and
+//! keeps the `DriverHandle`. The handle reaches the loop in two ways: settings and status go
+//! through `Shared`, and commands that need an answer go through a channel.
 //!
 //! A panic in the loop does not reach the caller: the loop restarts with a higher *session* number,
 //! which tells the peers that the node's sequence numbers start over.
@@ -54,7 +53,7 @@ pub struct DriverHandle {
     clock: Arc<ClusterClock>,
     /// Set to true to end the loop.
     stop: watch::Sender<bool>,
-    /// Operators' commands, also called *orders*, and surveys.
+    /// Operators' commands, and surveys.
     commands: tokio::sync::mpsc::Sender<Command>,
     /// Takes requests that must ask the member which owns their key, or wait in a queue.
     exact: ExactLink,

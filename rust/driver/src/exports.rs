@@ -11,10 +11,10 @@
 //! that has timed out and is no longer listed may still be counting behind a network partition, so
 //! it is missing for an hour too. Such a peer has *vanished*.
 //!
-//! The gossip state machine (the *node*) reports each peer as a `Source`, whose `SourceStanding`
-//! says whether this member has the peer's counts. A link is *caught up* once the counts that the
-//! peer already had have arrived. A peer announces its *leave* whenever its gossip shuts down, and
-//! its *stop* only if it has also handed over all its counts and will count no more.
+//! The node reports each peer as a `Source`, whose `SourceStanding` says whether this member has
+//! the peer's counts. A link is *caught up* once the counts that the peer already had have arrived.
+//! A peer announces its *leave* whenever its gossip shuts down, and its *stop* only if it has also
+//! handed over all its counts and will count no more.
 //!
 //! For each peer this keeps the time up to which its counts have arrived. For a rule's previous
 //! period, such as yesterday for a daily quota, a peer is missing only if it was not caught up at

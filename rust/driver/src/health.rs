@@ -1,14 +1,12 @@
 //! Writes the gossip thread's log lines about the health of the cluster.
 //!
-//! The gossip state machine (the *node*) does no I/O, so it returns its warnings as values, which
-//! the gossip loop passes to the `log_` functions here. The loop also calls `Warnings` periodically
-//! to look for conditions that persist: a clock offset, a peer with a different counter secret, a
-//! capacity that is used up, or peers that treat this member as departed. Each of those is logged
-//! at most once a minute.
+//! The node does no I/O, so it returns its warnings as values, which the gossip loop passes to the
+//! `log_` functions here. The loop also calls `Warnings` periodically to look for conditions that
+//! persist: a clock offset, a peer with a different counter secret, a capacity that is used up, or
+//! peers that treat this member as departed. Each of those is logged at most once a minute.
 //!
-//! Members keep each other's counts by *origin*, which is one run of a member, and by *epoch*,
-//! which is one time bucket of a window. When an origin seems to have departed, its peers *retire*
-//! it: they *compact* its counts into a common total, and stop tracking it.
+//! Members keep each other's counts by origin and by epoch. When an origin seems to have departed,
+//! its peers *retire* it: they *compact* its counts into a common total, and stop tracking it.
 
 use std::net::SocketAddr;
 

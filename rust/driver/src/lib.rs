@@ -8,6 +8,9 @@
 //! table. Neither does I/O, so the driver supplies the socket, timers, the cluster clock,
 //! randomness and the state file. It survives socket errors and panics. Decisions do not wait for
 //! its loop, since they share only the table, a few atomics and a wake-up signal with it.
+//!
+//! One iteration of the loop is a *turn*. The *adapter* is the program that embeds the limiter. The
+//! other terms are those of [`gabion_node`].
 #![forbid(unsafe_code)]
 
 mod address;

@@ -1,13 +1,13 @@
 //! The limits and timings of the driver, which is the thread that gossips a member's counts.
 //!
 //! The driver's loop polls the counter table for new hits, and feeds them and the datagrams of
-//! peers to the gossip state machine (the *node*). One iteration of the loop is a *turn*. Each kind
-//! of work has a budget per turn, so that a flood of one kind cannot starve the others.
+//! peers to the node. One iteration of the loop is a *turn*. Each kind of work has a budget per
+//! turn, so that a flood of one kind cannot starve the others.
 //!
-//! A *frame* is one gossip datagram. Names with `ORDERS` concern an operator's control commands,
-//! such as resets. Names with `STAND_IN` concern the *fallback port*, which the kernel chooses
-//! while another process holds the configured one. A starting member *catches up* by fetching the
-//! counts that its peers already have.
+//! Names with `COMMANDS` concern an operator's control commands, such as resets. Names with
+//! `STAND_IN` concern the *fallback port*, which the kernel chooses while another process holds the
+//! configured one. A starting member *catches up* by fetching the counts that its peers already
+//! have.
 
 /// The table's poll interval after activity.
 pub const POLL_MIN_NS: u64 = gabion_pipeline::wake::POLL_MIN_NS;

@@ -1,9 +1,8 @@
 //! Sizes the gossip state from the counter table, and computes a member's memory bound.
 //!
 //! An operator sets only the table's size, so every other capacity is derived from it. The unit is
-//! the *cell*: the replication state of one key in one *epoch*, which is one time bucket of a
-//! window. Cells belong to the gossip state machine (the *node*). The *pump*, which moves counts
-//! between the node and the table, has two maps that are sized here too. spec: rep-14
+//! the cell: the replication state of one key in one epoch. The pump has two maps that are sized
+//! here too. spec: rep-14
 
 use gabion_node::Tunables;
 use gabion_table::SubSpec;

@@ -6,8 +6,8 @@
 //! with a remedy, and returns the text for the status. A peer that is older than release 0.5 is an
 //! error at once. A member that finds no peer at all gets one warning.
 //!
-//! The *adapter* is the host of the gossip thread, such as nginx or gabiond. Each adapter has its
-//! own names for the settings, so it supplies the names that the remedies use.
+//! The adapter is the host of the gossip thread, such as nginx or gabiond. Each adapter has its own
+//! names for the settings, so it supplies the names that the remedies use.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

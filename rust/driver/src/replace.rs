@@ -1,4 +1,4 @@
-//! Gives the running gossip thread (the *driver*) new rules and a new counter table, for a reload.
+//! Gives the running gossip thread (the driver) new rules and a new counter table, for a reload.
 //!
 //! The thread, the socket and the gossip state all stay, so peers see no restart. The reloading
 //! thread sends requests through a [`Replacer`], and the driver's loop takes them from the
@@ -12,8 +12,8 @@
 //!   copies the counts, and calls `end_copy`. Gossip goes on during the copy, so the runtime of
 //!   gabiond, the Envoy module and the library reloads this way.
 //!
-//! In the other direction, the loop reports when the table has the counts of the gossip state
-//! machine (the *node*), and which removed rules still have counts there.
+//! In the other direction, the loop reports when the table has the counts of the node, and which
+//! removed rules still have counts there.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};

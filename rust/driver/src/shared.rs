@@ -1,9 +1,8 @@
 //! The state that the driver's loop and its [`crate::DriverHandle`] share.
 //!
-//! The *driver* is the gossip thread, and the *adapter* is the program that embeds the limiter. The
-//! handle stores the adapter's settings and callbacks here, and the loop stores its status. Nearly
-//! every field is an atomic or an [`ArcSwap`], so that neither thread waits for the other. This
-//! state outlives restarts of the loop.
+//! The handle stores the adapter's settings and callbacks here, and the loop stores its status.
+//! Nearly every field is an atomic or an [`ArcSwap`], so that neither thread waits for the other.
+//! This state outlives restarts of the loop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};

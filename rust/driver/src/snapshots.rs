@@ -1,4 +1,4 @@
-//! Passes the status of the gossip thread (the *driver*) to other threads, such as the admin API's.
+//! Passes the status of the driver to other threads, such as the admin API's.
 //!
 //! Building a snapshot is most of an idle driver's work, and few snapshots are read. So the driver
 //! publishes them rarely by itself. A reader who finds an old snapshot sets a flag, wakes the

@@ -1,9 +1,8 @@
 //! The state file: a member's counts, resets, bans and flags on disk, so that they survive a
 //! restart of all members.
 //!
-//! The gossip thread (the *driver*) holds the counts of this member and of its peers, each under
-//! its *origin*: the run of the member that counted the hits. A count only rises, so merging a
-//! count twice changes nothing.
+//! The driver holds the counts of this member and of its peers, each under its origin: the run of
+//! the member that counted the hits. A count only rises, so merging a count twice changes nothing.
 //!
 //! The file acts as a peer. It holds every count that the member replicates, by origin, and is
 //! merged by maximum, so it can be loaded at any time and any number of times (spec: state-1). A

@@ -1,8 +1,8 @@
-//! The counters and the status snapshot of the gossip thread (the *driver*).
+//! The counters and the status snapshot of the driver.
 //!
-//! The driver's loop owns the gossip state machine (the *node*) and the *pump*, which moves counts
-//! between the node and the counter table. Other threads cannot read those, so the loop copies
-//! their state into a `DriverSnapshot`, from which metrics and status pages are made.
+//! The driver's loop owns the node and the pump, which moves counts between the node and the
+//! counter table. Other threads cannot read those, so the loop copies their state into a
+//! `DriverSnapshot`, from which metrics and status pages are made.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

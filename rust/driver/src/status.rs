@@ -1,9 +1,5 @@
 //! The driver's status as types: the `gossip` object of `/snapshot` and of nginx's `gabion_status`.
 //!
-//! The *driver* is the thread that gossips a member's counts. Its *node* is the protocol's state
-//! machine, and its *pump* moves counts between the node and the counter table. A *lookup* is a
-//! list from a file or a URL, such as customers and their plans.
-//!
 //! Readers get these structs. Only nginx passes them as JSON, because one worker runs gossip and
 //! posts its status for the others.
 //!
@@ -12,8 +8,7 @@
 //! would round them. `docs/reference/status.md` describes the fields for users.
 //!
 //! Members do not exchange their rules, only two hashes of each. The *short identity* names a
-//! rule's counters, and the *digest* covers its limit. A *frame* is one gossip datagram, and a
-//! *row* is one key's count in a frame.
+//! rule's counters, and the digest covers its limit.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,9 @@
-//! The event loop of the gossip thread (the *driver*).
+//! The event loop of the driver.
 //!
-//! The loop does the I/O for two state machines. The *node* runs the gossip protocol. The *pump*
-//! polls the counter table for this member's new hits, gives them to the node, and writes the
-//! peers' totals back to the table. The *adapter*, such as the nginx module or gabiond, decides
-//! requests from that table on other threads.
+//! The loop does the I/O for two state machines. The node runs the gossip protocol. The pump polls
+//! the counter table for this member's new hits, gives them to the node, and writes the peers'
+//! totals back to the table. The adapter, such as the nginx module or gabiond, decides requests
+//! from that table on other threads.
 //!
 //! One iteration is a *turn*. It executes the operator's commands, receives datagrams, runs the
 //! pump, serves the state file, exact limits and surveys, runs the node's timers and sends frames.
@@ -12,8 +12,7 @@
 //!
 //! Several steps serve features that live in other modules:
 //!
-//! - A *command* resets keys or a *limiter* (a rule's set of counters), or sets a *flag*, a
-//!   percentage that rules can depend on.
+//! - A *command* resets keys or a limiter, or sets a *flag*, a percentage that rules can depend on.
 //! - Under an *exact* limit, or in a queue, a request waits until the member that owns its key
 //!   grants it.
 //! - A *survey* asks the peers for their busiest keys.

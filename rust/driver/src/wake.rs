@@ -1,4 +1,4 @@
-//! Lets requests wake the gossip thread (the *driver*), so that it need not poll often.
+//! Lets requests wake the driver, so that it need not poll often.
 //!
 //! The driver finds new hits by polling the counter table, and peers do not know of a hit until
 //! then. Each request is reported to a `HitWaker`, which wakes the driver early in two cases:

@@ -1,18 +1,10 @@
 //! The node's configuration, inputs and effects.
 //!
 //! The node is the replication state machine of one cluster member, and does no I/O. Its caller,
-//! the *driver*, builds it from a `Config`, passes each event to it as an `Input`, and applies each
+//! the driver, builds it from a `Config`, passes each event to it as an `Input`, and applies each
 //! `Effect` that comes out. For example, a local hit enters as `Input::Own`. Once it has reached a
 //! peer, it leaves that peer's node as `Effect::RemoteTotal`, which goes into the counters that
 //! decide requests.
-//!
-//! A *limiter* is a rule's set of counters, and an *epoch* is one of its time buckets. Counts are
-//! kept per *origin*: a node id with an *incarnation*, which together name one run of a member.
-//! *Cluster time* is Unix time plus a correction on which the members agree.
-//!
-//! A *frame* is one datagram, and a *row* is one count in it. A *session* is one driver's use of an
-//! incarnation. It is *verified* once it has echoed a nonce, which shows that it receives frames at
-//! its address. The *peer set* is the list of addresses from configuration or discovery.
 
 use std::net::SocketAddr;
 

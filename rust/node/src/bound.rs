@@ -10,16 +10,13 @@
 //!
 //! Further terms:
 //!
-//! - The *driver* is that loop, and a *stall* is a pause of it that is longer than a turn.
-//! - An *origin* is one run of a member, and an *epoch* is one time bucket of a limiter.
-//! - A *row* is one origin's count for one key and epoch. A member *publishes* a row by appending
-//!   it to its *dirty log*, from which each link sends.
+//! - The driver is that loop, and a *stall* is a pause of it that is longer than a turn.
 //! - The *error budget* is the fraction of a key's remaining quota that all members together may
 //!   hold back. A row is *urgent* once it has a member's share of that. Other rows are *batched*
 //!   until the heartbeat, or under heavy load *deferred* for up to 1.75 s.
 //! - A peer is *reachable* if it is caught up and updates pass in both directions.
 //! - With *forwarding*, rows travel through random peers, and not directly to every peer.
-//! - A token bucket's hits are replicated per *interval*, and members *replay* them in order. Its
+//! - A token bucket's hits are replicated per interval, and members *replay* them in order. Its
 //!   `series` gives the width of those intervals and the refill rate.
 //!
 //! # Derivation

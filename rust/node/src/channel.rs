@@ -5,11 +5,11 @@
 //! Each side numbers its messages. A [`Segment`] carries some of them, and a cumulative ack of the
 //! other side's. After a timeout, everything from the first unacknowledged message is sent again.
 //!
-//! Each side also has a *generation*, which its segments state and the other side's echo. Either
-//! side can start the stream again under a higher generation. Both then forget all that the other
-//! has said, which is how the grants of a member that stopped answering come back. A new channel
-//! has an even generation. A channel that gives up on a *silent* peer takes an odd one, so that the
-//! peer can tell that it was taken for dead.
+//! Each side also has a generation, which its segments state and the other side's echo. Either side
+//! can start the stream again under a higher generation. Both then forget all that the other has
+//! said, which is how the grants of a member that stopped answering come back. A new channel has an
+//! even generation. A channel that gives up on a *silent* peer takes an odd one, so that the peer
+//! can tell that it was taken for dead.
 //!
 //! A channel does no I/O. The node queues messages with `push`, calls `transmit` whenever it fills
 //! a frame for the peer, and passes each segment that arrives to `receive`. What the channel

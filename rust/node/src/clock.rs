@@ -11,7 +11,7 @@
 //!
 //! The node passes samples to `Clock::sample` as acks arrive, and calls `Clock::adjust` on every
 //! tick. The clock only computes the correction, which the node's caller applies. Agreement matters
-//! because an *epoch* is a limiter's time bucket: members whose clocks differ would count
+//! because an epoch is a limiter's time bucket: members whose clocks differ would count
 //! simultaneous hits in different buckets. A clock's *age* is the time since it started, or since
 //! its host's wall clock last jumped.
 

@@ -1,6 +1,6 @@
 //! Decides which departed origins to retire, and when.
 //!
-//! An origin is one run of a member: its node id and a number for the run, the *incarnation*.
+//! An origin is one run of a member: its node id and a number for the run, the incarnation.
 //! Retiring it merges its counts into one archive count per key (see `store::archive`), so that
 //! memory does not grow with restarts. Retiring an origin that is still running loses hits, so the
 //! conditions are cautious:
@@ -16,7 +16,7 @@
 //!
 //! A member without gossip that holds 16 origins does not wait for their counts to settle.
 //!
-//! Once a second the node passes a hash (*digest*) of each origin's counts to `Compactor::review`,
+//! Once a second the node passes a hash (digest) of each origin's counts to `Compactor::review`,
 //! which times how long they stay unchanged. The node then replicates a retirement for the origins
 //! that `review` returns, where possible as the ranges of `Compactor::ranges`.
 // defines: rep-21

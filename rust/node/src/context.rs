@@ -5,13 +5,8 @@
 //! and borrow the `Context` for everything else. None of them therefore needs a reference to the
 //! node or to the node's other fields.
 //!
-//! An *epoch* is one time bucket of a limiter. The store has a *cell* for each limiter, epoch and
-//! key, and groups the cells of one limiter and epoch into an *epoch group*. A cell holds a count
-//! per *origin*, which is one run of a member. An *effect* is an output that waits for the node's
-//! caller, such as a key's new total.
-//!
-//! A token bucket is replicated as *intervals*, which are encoded as special epoch numbers. A
-//! limiter has a `series` if it is such a bucket. A *note* is a throttled warning for operators.
+//! A token bucket is replicated as intervals, which are encoded as special epoch numbers. A limiter
+//! has a `series` if it is such a bucket. A *note* is a throttled warning for operators.
 
 use std::cmp::Ordering;
 

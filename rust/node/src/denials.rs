@@ -12,8 +12,8 @@
 //! member stores and passes on until it expires. It uses the encoding of a key reset with an
 //! impossible epoch, which releases without bans pass on unharmed.
 //!
-//! A `Scope` names a rule's counters since their last reset. A *register* is any such replicated
-//! record. A `Plan` is the content of the next frame to one peer.
+//! A `Scope` names a rule's counters since their last reset. A `Plan` is the content of the next
+//! frame to one peer.
 
 use std::collections::BTreeMap;
 

@@ -3,7 +3,7 @@
 //!
 //! The *bound* estimates how many hits the cluster may admit beyond a limit. It depends on how many
 //! hits can be in transit between members, and so on how fast each member admits them. The node
-//! calls `Flows::note` whenever a count rises. An *origin* is one run of a member.
+//! calls `Flows::note` whenever a count rises.
 //!
 //! A *flow* is the traffic of one origin on one limiter, across all keys. It keeps three maxima
 //! over the last 5 to 10 s: the hits in a 100 ms interval, the burst above that rate (the peak

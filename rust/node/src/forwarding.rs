@@ -1,8 +1,6 @@
 //! Forwarding, the alternative to the full mesh for large clusters.
 //!
-//! Every member must learn every other member's counts. A count belongs to an *origin* (one run of
-//! a member), and is stored in the *cell* of its limiter, epoch and key. An *epoch group* is the
-//! group of cells of one limiter and epoch.
+//! Every member must learn every other member's counts.
 //!
 //! In the mesh, each member sends its own counts to every peer: one hop, but O(n) frames per round
 //! for n members. With forwarding, each round goes to a few random peers, which pass on what is new
@@ -34,11 +32,9 @@
 //!
 //! # Terms
 //!
-//! - A *row* is one count in a frame, and a `spread` section is a frame's part for forwarded rows.
 //! - *Anti-entropy* periodically compares hashes of counts with one random peer, and a *repair*
 //!   then fetches the rows that differ.
-//! - A *link* is the state for one peer address. An *alias* is an unused second address of a
-//!   member.
+//! - An *alias* is an unused second address of a member.
 // defines: dis-1, dis-2, dis-3, dis-4, dis-5
 
 mod packet;

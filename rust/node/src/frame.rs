@@ -5,20 +5,16 @@
 //! writing cannot run out of space. The plan is then written, and yields a [`Carried`], which says
 //! what to resend if the frame is lost.
 //!
-//! A *row* is one key's count from one *origin* (run of a member). A plan holds rows only as
-//! references to *cells*, the store's records for one limiter, epoch and key. Their counts are read
-//! when the frame is written, and rows of the same epoch group (limiter and epoch) and origin then
-//! share one section.
+//! A plan holds rows only as references to cells, the store's records for one limiter, epoch and
+//! key. Their counts are read when the frame is written, and rows of the same epoch group (limiter
+//! and epoch) and origin then share one section.
 //!
-//! Two logs say what a link has yet to send. The *dirty log* lists this member's published rows,
-//! and the *register log* lists changes to replicated settings, such as resets and flags. A *digest
-//! list* gives the peer hashes of this member's counts, from which the peer finds the rows that it
-//! lacks.
+//! Two logs say what a link has yet to send. A *digest list* gives the peer hashes of this member's
+//! counts, from which the peer finds the rows that it lacks.
 //!
-//! A *repair* is that fetching of missing rows, and a *snapshot* is a bulk copy of all counts for a
-//! member that has just joined. *Relayed* rows are another member's, passed on because it cannot
-//! reach the peer. With *forwarding*, rows travel in ready-encoded *packets* through random peers.
-//! The *status* tells the peer about this member itself, such as its clock.
+//! *Relayed* rows are another member's, passed on because it cannot reach the peer. With
+//! *forwarding*, rows travel in ready-encoded *packets* through random peers. The *status* tells
+//! the peer about this member itself, such as its clock.
 
 use gabion_rule::denied::Denials;
 use gabion_wire::{

@@ -15,7 +15,7 @@
 //! # Terms
 //!
 //! - An *origin* is one run of a member: its node id and incarnation.
-//! - An *epoch* is one time bucket of a limiter.
+//! - A *limiter* is a rule's set of counters, and an *epoch* is one of its time buckets.
 //! - A *cell* holds every origin's count for one limiter, epoch and key. A *row* is one of those
 //!   counts in transit.
 //! - An *epoch group* holds the cells of one limiter and epoch, which expire together.

@@ -7,8 +7,8 @@
 //! After the configured limiters come the *retained* ones: limiters that this member does not
 //! enforce, but whose counts it keeps because a removed rule may return.
 //!
-//! An *epoch* is one time bucket of a limiter. A token bucket's intervals are encoded as special
-//! epoch numbers, which `Interval::of` recognises.
+//! A token bucket's intervals are encoded as special epoch numbers, which `Interval::of`
+//! recognises.
 
 use std::collections::BTreeMap;
 

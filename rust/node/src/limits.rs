@@ -4,13 +4,8 @@
 //! or client can make it use unlimited memory or time. The constants are the bounds that are fixed
 //! at compile time, and `Tunables` has those that the node's caller chooses.
 //!
-//! A *link* is the state for one peer, and a *frame* is one datagram. A *cell* holds one key's
-//! counts in one *epoch* (time bucket), with a count for each *origin* (run of a member). A *row*
-//! is one such count in transit. Changed rows are *published* by appending them to the *dirty log*,
-//! from which each link sends. *Urgent* rows are published in the next send round, and the others
-//! (*cold* rows) within the heartbeat. Lost rows are found by comparing *digests* (hashes of
-//! counts), and fetched by a *repair*. A *register* is a replicated value that is not a count, such
-//! as a flag or a reset.
+//! *Urgent* rows are published in the next send round, and the others (*cold* rows) within the
+//! heartbeat.
 
 /// Rate and burst limit, per source, on frames from unverified sessions (unknown senders). A
 /// session is *verified* once it has echoed a nonce in the handshake, whose frames are *hellos*.

@@ -12,10 +12,8 @@
 //! origin per 32 cells, from 4,096 to 60,000. All other capacities derive from the budget and the
 //! rules. `gabion_driver::memory_bound` computes the total for a member.
 //!
-//! A *cell* holds the counts of one limiter, epoch and key, an *epoch group* holds the cells of one
-//! limiter and epoch, and a *chunk* holds two remote origins' counts of a cell. An *origin* is one
-//! run of a member, and a *digest* (`sum` in the code) is a running hash of one origin's counts in
-//! one epoch group.
+//! A cell holds the counts of one limiter, epoch and key, an epoch group holds the cells of one
+//! limiter and epoch, and a *chunk* holds two remote origins' counts of a cell.
 // defines: rep-14
 
 use crate::limits::{FUTURE_EPOCHS_MAX, GRACE_EPOCHS, MAX_TOMBSTONES, Tunables};

@@ -1,10 +1,9 @@
 //! The node, which owns the components and routes inputs and outputs between them.
 //!
 //! A node is one member's part in replicating counts across the cluster. It does no I/O and decides
-//! no requests. Its caller, the *driver*, passes it datagrams, local counts and the time through
+//! no requests. Its caller, the driver, passes it datagrams, local counts and the time through
 //! `handle`. The driver then sends the frames from `poll_transmit`, and applies what `poll_effect`
-//! returns, such as the peers' new total for a key. A *link* is the state for one peer address, and
-//! an *origin* is one run of a member.
+//! returns, such as the peers' new total for a key.
 //!
 //! Membership, replication, repair and forwarding each keep their own state, including per-link
 //! state, and learn of changes to links through [`LinkEvent`]. None of them refers to the node.
@@ -20,9 +19,7 @@
 //! - `allowlist` says whose frames are taken without a gossip key.
 //! - `status` and `exports` report on the node.
 //!
-//! A *limiter* is a rule's set of counters, a *row* is one count, and the *store* (`cx.cells`) has
-//! every count that the node knows. The *bound* is the node's estimate of how many hits the cluster
-//! may admit beyond a limit.
+//! The *bound* is the node's estimate of how many hits the cluster may admit beyond a limit.
 
 mod allowlist;
 mod bans;

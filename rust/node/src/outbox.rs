@@ -2,12 +2,12 @@
 //! changed totals, and keys whose rows in the table need attention.
 //!
 //! The node does no I/O, so its components leave their outputs (*effects*) here. The reader is the
-//! *pump*, which moves counts between the node and the *table*, the counters that decide requests.
+//! pump, which moves counts between the node and the table, the counters that decide requests.
 //! Every queue is bounded or holds a key only once, since the pump may fall behind.
 //!
-//! A *total* is the sum of the other members' counts in one *cell*, the store's record for a
-//! limiter, epoch and key. Totals are queued by cell id and read when polled, so repeated increases
-//! yield one effect.
+//! A *total* is the sum of the other members' counts in one cell, the store's record for a limiter,
+//! epoch and key. Totals are queued by cell id and read when polled, so repeated increases yield
+//! one effect.
 
 use std::collections::{BTreeSet, VecDeque};
 

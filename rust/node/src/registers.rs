@@ -1,7 +1,7 @@
 //! Registers: the replicated values that are not counts.
 //!
 //! An operator's command at one member, such as a reset, must take effect at all members. It is
-//! therefore written to a *register*, a named value that members pass on to each other.
+//! therefore written to a register, a named value that members pass on to each other.
 //!
 //! The registers are the limiters' reset generations (`generation` in the code; raising one
 //! restarts a limiter's counters), flags, tombstones (key resets, bans and retirements), manual
@@ -22,7 +22,7 @@
 //! n - 1 and n (n - 1) frames in a cluster of n.
 //!
 //! A flag switches a rule for a percentage of keys. A *retirement* merges the counts of a departed
-//! member, and a *lookup* is an operator's list of keys. Released names call a command an *order*.
+//! member, and a *lookup* is an operator's list of keys.
 // spec: ord-11
 // defines: ord-10
 

@@ -1,17 +1,16 @@
 //! Digest repair: finds and fetches the rows that ordinary replication has missed.
 //!
-//! A *row* is one member's count for one key and epoch (time bucket). Rows can be missed through a
-//! partition, a full store, or the death of their *origin* (the run of a member that counted them).
-//! Repair takes three steps:
+//! Rows can be missed through a partition, a full store, or the death of their origin (the run of a
+//! member that counted them). Repair takes three steps:
 //!
-//! 1. Members announce *digests*: the row count and hash of one origin's counts in one *epoch
-//!    group*, the part of the store for one limiter and epoch (`digest`). With forwarding, in which
-//!    rows travel through random peers, they announce *whole* digests, which cover all origins
+//! 1. Members announce digests: the row count and hash of one origin's counts in one epoch group,
+//!    the part of the store for one limiter and epoch (`digest`). With forwarding, in which rows
+//!    travel through random peers, they announce *whole* digests, which cover all origins
 //!    (`entropy`).
 //! 2. A member whose own digest differs queues a *repair* (`queue`). It splits the keys into
 //!    partitions of about 64 rows, and sends the peer its sum of row hashes for each partition.
 //! 3. The peer queues that request as a *job*, and replies with the rows of the partitions whose
-//!    sums differ. They travel as ordinary rows, within a rate limit per *link*, the state for one
+//!    sums differ. They travel as ordinary rows, within a rate limit per link, the state for one
 //!    peer (`session`).
 //!
 //! If one row of 10,000 is missing, the request thus has 256 sums and the reply about 40 rows.

@@ -1,21 +1,20 @@
 //! Replication: publishes this member's counts, and streams them to each peer.
 //!
-//! A *row* is this member's count for one key and epoch (time bucket). To *publish* a row is to
-//! release its current value for sending. Rows carry absolute counts, so a repeated or late row
-//! does no harm. A *link* is the state for one peer. `Replication` holds the state, and the
-//! submodules add its methods:
+//! A row is this member's count for one key and epoch. To *publish* a row is to release its current
+//! value for sending. Rows carry absolute counts, so a repeated or late row does no harm.
+//! `Replication` holds the state, and the submodules add its methods:
 //!
 //! - `emit` decides when a changed count is published, and `deferred` holds some back under load.
-//! - In the full mesh, where each member sends to every peer, published rows go into one *dirty
-//!   log* (`log`), which each link reads with its own cursor (`stream`, `send`). With forwarding,
-//!   where rows travel through a few random peers, they go to `forwarding` instead.
+//! - In the full mesh, where each member sends to every peer, published rows go into one dirty log
+//!   (`log`), which each link reads with its own cursor (`stream`, `send`). With forwarding, where
+//!   rows travel through a few random peers, they go to `forwarding` instead.
 //! - A joining member catches up from a snapshot of a peer's counts, and a leaving member hands its
 //!   counts over in the same way (`catch_up`, `transfer`, `snapshot`).
 //!
 //! Whatever still gets lost is found by the digests of `repair`.
 //!
-//! A *frame* is one datagram to a peer. The *reported bound* is this member's estimate of how many
-//! hits the cluster may admit beyond a limit.
+//! The *reported bound* is this member's estimate of how many hits the cluster may admit beyond a
+//! limit.
 
 pub(crate) mod catch_up;
 pub(crate) mod deferred;

@@ -20,9 +20,7 @@
 //!
 //! Intervals that ended before the reset are ignored altogether, so they need no tombstone.
 //!
-//! The store has a *cell* with all members' counts for each key and epoch, and an *epoch group* for
-//! the cells of one limiter and epoch. A tombstone names its limiter by the *wire name*, an id that
-//! all members share.
+//! A tombstone names its limiter by the *wire name*, an id that all members share.
 
 use gabion_rule::{Key, RuleIdx};
 use gabion_wire::KeyReset;

@@ -2,13 +2,13 @@
 //!
 //! A retirement is a replicated record that originally named one departed origin (one run of a
 //! member), whose counts are then *compacted*: merged with those of other departed origins, to save
-//! memory. It can also name a range of *incarnations* (the numbers of runs) to compact, or a
-//! removed limiter whose counts must be kept.
+//! memory. It can also name a range of incarnations (the numbers of runs) to compact, or a removed
+//! limiter whose counts must be kept.
 //!
 //! The record's wire format is fixed: an origin (node id and incarnation), the time of the
 //! retirement (`at_ms`) and an expiry. The two later meanings are therefore packed into those
-//! fields, under a reserved node id. Their `at_ms` lies beyond every epoch (time bucket), so that
-//! earlier releases store and forward them without applying them.
+//! fields, under a reserved node id. Their `at_ms` lies beyond every epoch, so that earlier
+//! releases store and forward them without applying them.
 //!
 //! `of_range` and `of_limiter` encode, and `Subject::of` decodes.
 

@@ -3,18 +3,6 @@
 //! The node's components update the fields directly, and `NodeStats::named` lists them for metrics
 //! and status pages. A macro generates the struct and that list from one table, so that the two
 //! cannot differ.
-//!
-//! A *frame* is one datagram between members. A *row* is one key's count in one *epoch* (time
-//! bucket) from one *origin* (run of a member), and a *cell* stores all origins' counts of that key
-//! and epoch. The *dirty log* lists this member's published rows for sending. A *digest* is a hash
-//! of counts, which members compare to find and *repair* lost rows. With *forwarding*, rows travel
-//! in *packets* through a few random peers, and not directly to every member.
-//!
-//! A *link* is the state for one peer. It begins with *hellos*, the handshake that *verifies* the
-//! peer's session, and is *provisional* until then if the sender is unknown. A *reset generation*
-//! is a number that an operator raises to reset a limiter, a *flag* switches rules on or off, and a
-//! *tombstone* cancels or moves counts. An *effect* is an output of the node, which its caller
-//! polls.
 
 use gabion_wire::WireError;
 

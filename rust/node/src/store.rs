@@ -1,15 +1,15 @@
 //! The cell store, which holds every count that this member knows, its own and its peers'.
 //!
-//! A count is an absolute value for one limiter, epoch (time bucket), key and *origin* (one run of
-//! a member). Merging takes the maximum per origin, and a key's total is the sum over its origins.
-//! Lost, duplicated or reordered frames therefore only delay convergence. spec: rep-1
+//! A count is an absolute value for one limiter, epoch, key and origin. Merging takes the maximum
+//! per origin, and a key's total is the sum over its origins. Lost, duplicated or reordered frames
+//! therefore only delay convergence. spec: rep-1
 //!
 //! # Layout
 //!
-//! - A *cell* (29 bytes) holds one key's local count in one epoch, and the start of a linked list
-//!   of *chunks* (16 bytes), each with the counts of two remote origins.
-//! - An *epoch group* indexes the cells of one limiter and epoch, which expire together. It also
-//!   keeps a running *digest* (row count and hash) per origin, which repair compares with a peer's.
+//! - A cell (29 bytes) holds one key's local count in one epoch, and the start of a linked list of
+//!   *chunks* (16 bytes), each with the counts of two remote origins.
+//! - An epoch group indexes the cells of one limiter and epoch, which expire together. It also
+//!   keeps a running digest (row count and hash) per origin, which repair compares with a peer's.
 //!
 //! A count only rises, until its cell expires or is evicted, or until compaction moves the count to
 //! another origin (see `archive`).
@@ -21,9 +21,8 @@
 //! decides which count is lost. Rejections and evictions are logged and counted by cause, and they
 //! widen the over-admission bound that the rule reports.
 //!
-//! A *row* is one origin's count of one key. *Repair* is how members fetch the rows behind digests
-//! that differ. The local count (`own`) rises with each hit, and peers are sent only its
-//! *published* part (`emitted`). Origins are stored as 16-bit indexes.
+//! The local count (`own`) rises with each hit, and peers are sent only its *published* part
+//! (`emitted`). Origins are stored as 16-bit indexes.
 // defines: rep-2
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

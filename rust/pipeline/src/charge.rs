@@ -2,7 +2,7 @@
 //!
 //! This is the step after selection, which has filled a `Batch` with one `Check` for each rule that
 //! applies. Each check becomes a `Charge`, which asks a counter table for hits and receives its
-//! verdict. A *zone* is one such table; only nginx can have several.
+//! verdict.
 //!
 //! Usually one table call decides all checks. Checks in several zones, or more than one call takes,
 //! are first all read and then charged call by call. Either way a denied request charges only its

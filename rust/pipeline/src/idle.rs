@@ -1,4 +1,4 @@
-//! Lets the gossip thread (the *driver*) sleep while its member has no requests.
+//! Lets the driver sleep while its member has no requests.
 //!
 //! Requests count their hits in a table, and the driver normally polls that table every few
 //! milliseconds to send new hits to its peers. A *rest* is a longer sleep without those polls. The

@@ -6,8 +6,7 @@
 //!
 //! A request waits when a rule is exact or has a queue. One member of the cluster, the key's
 //! *owner*, then grants the quota. A *claim* is what the request asks of the owner, and a *ruling*
-//! is the answer. The *adapter* (nginx, Envoy, gabiond or the library) does the waiting, and its
-//! *driver*, the gossip thread, talks to the owners.
+//! is the answer. The adapter does the waiting, and its driver talks to the owners.
 //!
 //! Every adapter keeps one order. It first denies a request that local counts refuse, then applies
 //! any `delay`, then waits in queues, and only then takes slots and charges hits. spec: que-14

@@ -1,8 +1,7 @@
 //! Decides checks whose usage is more than their counter shows.
 //!
-//! A *check* is one rule that applies to a request. The counter table only compares the 32-bit
-//! count in a key's *row* with a limit. Three features go beyond that, and `run` handles them on
-//! the slow path of a decision:
+//! The counter table only compares the 32-bit count in a key's row with a limit. Three features go
+//! beyond that, and `run` handles them on the slow path of a decision:
 //!
 //! - Requests in flight *hold* weight in a separate slot table: 1 for a concurrency *slot*, and the
 //!   estimated cost for a *reservation*. That weight adds to the usage.

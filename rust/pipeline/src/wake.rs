@@ -1,6 +1,6 @@
-//! Decides when the gossip thread (the *driver*) polls the table for new hits.
+//! Decides when the driver polls the table for new hits.
 //!
-//! Requests count their hits in the table, and the driver's *pump* polls it to send them to the
+//! Requests count their hits in the table, and the driver's pump polls it to send them to the
 //! peers. A poll costs far more than the few rows that it finds, so polls should be rare. But hits
 //! that wait for a poll are unknown to peers, who may spend the same quota. An adapter that shares
 //! a process with the driver therefore reports its hits to an [`Allowance`], and wakes the driver

@@ -1,9 +1,9 @@
 //! The pump's bookkeeping beside the counter table, all of which is bounded in size.
 //!
-//! The *pump* moves counts between the counter table, in which requests charge one *row* per key,
-//! and the gossip node, which replicates them. Counts are per key and *epoch* (one time bucket of a
-//! window). The pump passes (*announces*) each local count to the node as an absolute value, so it
-//! must notice when a row was evicted and has started from zero again.
+//! The pump moves counts between the counter table, in which requests charge one row per key, and
+//! the gossip node, which replicates them. Counts are per key and epoch. The pump announces each
+//! local count to the node as an absolute value, so it must notice when a row was evicted and has
+//! started from zero again.
 //!
 //! - [`Bases`] keeps the local hits of rows that the table has evicted.
 //! - [`FutureTotals`] keeps the keys for which a peer has sent a total too early.

@@ -1,15 +1,15 @@
 //! Moves token buckets between the counter table and the gossip node.
 //!
-//! Requests charge a key's *row* in the table, and the node replicates to the other members. The
-//! *pump* runs between them on the gossip thread, and calls this module for each bucket row that
-//! has changed, and for each key that a peer has updated.
+//! Requests charge a key's row in the table, and the node replicates to the other members. The pump
+//! runs between them on the gossip thread, and calls this module for each bucket row that has
+//! changed, and for each key that a peer has updated.
 //!
 //! A bucket's *debt* (the table's *level*) is the tokens that are spent and not yet refilled. A
 //! plain total cannot give it, because it depends on when the hits came. So members replicate a
-//! *history*: each one's hits per key and *interval*, with the time of the first.
-//! [`Buckets::absorb`] passes (*announces*) the local hits to the node. [`Buckets::replay`]
-//! computes the debt from all members' history, and raises the key's row to it. Debts are in
-//! *ticks* of the bucket's clock; one hit is `1 << tick_shift` ticks.
+//! *history*: each one's hits per key and interval, with the time of the first. [`Buckets::absorb`]
+//! announces the local hits to the node. [`Buckets::replay`] computes the debt from all members'
+//! history, and raises the key's row to it. Debts are in *ticks* of the bucket's clock; one hit is
+//! `1 << tick_shift` ticks.
 //!
 //! A row that was evicted starts from zero again. The hits that it had announced are kept as the
 //! key's *base*, and are added to what the new row counts.

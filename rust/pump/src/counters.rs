@@ -1,21 +1,17 @@
 //! The pump's interface to the counters that it replicates.
 //!
-//! The *pump* runs on the gossip thread. It reads local counts from the counter table, passes
-//! (*announces*) them to the gossip node, and *publishes* the totals of the other members by
-//! writing them into the table.
+//! The pump runs on the gossip thread. It reads local counts from the counter table, announces them
+//! to the gossip node, and *publishes* the totals of the other members by writing them into the
+//! table.
 //!
 //! [`Counters`] is implemented by one [`Table`], and by [`Joined`] for the several tables of an
 //! nginx instance. Both forward nearly every call to a table, so one macro writes the methods that
 //! concern a single rule.
 //!
-//! A *row* holds one key's counts, one for each *epoch* (time bucket of a window), and a *line* is
-//! a position in the table that can hold a row. A *dirty* row has changed since the pump last read
-//! it, and the *scrub* is a periodic scan of all rows. The *level* of a token bucket is its debt,
-//! in ticks of the bucket's clock.
+//! The *level* of a token bucket is its debt, in ticks of the bucket's clock.
 //!
-//! A key *claims* a row when it takes a line, which can evict another key. A *replay* computes a
-//! token bucket's debt from all members' hits. *Refunds* are hits that are given back. A *reset* is
-//! an operator's command to forgive a key's hits, after which the pump *rebuilds* the key's row.
+//! *Refunds* are hits that are given back. A *reset* is an operator's command to forgive a key's
+//! hits, after which the pump *rebuilds* the key's row.
 
 use std::ops::Range;
 use std::sync::Arc;

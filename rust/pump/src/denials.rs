@@ -8,9 +8,9 @@
 //!   ban. Other denials only feed the list of denied keys that operators see, so they are sent in
 //!   periodic *rounds*. spec: ban-8
 //! - It copies the bans that the node has received into the table. Each ban replicates as a
-//!   *register*, a value that merges by maximum, and a ban of length 0 *lifts* an earlier one. The
-//!   node keeps a log of the changes to its registers, which also has operators' resets of keys
-//!   (its *orders*). spec: ban-6
+//!   register, a value that merges by maximum, and a ban of length 0 *lifts* an earlier one. The
+//!   node keeps a log of the changes to its registers, which also has operators' resets of keys.
+//!   spec: ban-6
 //! - It adds up the latest report of each peer on a key, and writes the sum into the table, so that
 //!   strikes at different members together start a ban.
 //!

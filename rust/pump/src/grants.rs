@@ -1,16 +1,15 @@
 //! Runs the protocols of exact limits, queues and concurrency slots over a member's table and node.
 //!
 //! Under `pace: exact`, one member (the key's *owner*) grants a key's quota to all others. An
-//! *adapter*, which handles requests, suspends a request under a *ticket*, and submits its
-//! *claims*, one per counter. Once each claim has a [`Ruling`], the ticket comes back and the
-//! adapter resumes the request. Queues use the same claims. A *slot* is what a request holds under
-//! a concurrency limit, and each member tells its peers how many it holds.
+//! adapter, which handles requests, suspends a request under a *ticket*, and submits its *claims*,
+//! one per counter. Once each claim has a [`Ruling`], the ticket comes back and the adapter resumes
+//! the request. Queues use the same claims.
 //!
 //! The protocol itself is the node's [`Ownership`], which does no I/O. [`Grants`] connects it to
-//! its surroundings, and the gossip thread (the *driver*) calls `Grants::turn` in its loop. A turn
-//! feeds in the adapter's commands, the changes of the slots, and the messages from each peer's
-//! *channel*, which is a reliable, ordered stream. It then sends the messages that result. The
-//! protocol reads the counter table through `TableBooks`.
+//! its surroundings, and the driver calls `Grants::turn` in its loop. A turn feeds in the adapter's
+//! commands, the changes of the slots, and the messages from each peer's *channel*, which is a
+//! reliable, ordered stream. It then sends the messages that result. The protocol reads the counter
+//! table through `TableBooks`.
 //!
 //! gabiond keeps what a request holds under a *lease*, which the caller ends with a *release*. The
 //! `Courier` carries releases to the member that has the lease.
@@ -19,9 +18,8 @@
 //! Some messages are therefore deferred until the peer has acknowledged this member's counts.
 //! spec: exa-6
 //!
-//! The node calls a rule a *limiter*. A *grant* is an owner's permission to charge a claim's hits,
-//! and stays open until the adapter reports its `Ending`. A *parcel* is a single datagram outside
-//! the channels, and a *lessor* is a member's store of leases.
+//! A *grant* is an owner's permission to charge a claim's hits, and stays open until the adapter
+//! reports its `Ending`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -19,6 +19,10 @@
 //! | `grants`, `slots`, `courier` | Exact limits, concurrency slots and leases |
 //!
 //! The crate does no I/O, so the driver and the simulator run the same code.
+//!
+//! A key's *debt* is the tokens of a token bucket that are spent and not yet refilled, in
+//! [ticks](gabion_admit::GcraPlan). A *replay* computes it from all members' hits. The other terms
+//! are those of [`gabion_node`] and [`gabion_table`].
 #![forbid(unsafe_code)]
 
 mod bases;

@@ -1,8 +1,8 @@
 //! Decides how far a starting member has caught up with its cluster's counts.
 //!
 //! Everything that waits for that reads the one [`Phase`]: token buckets, resets, ownership of
-//! exact keys and readiness. The *pump*, which moves counts between the gossip node and the counter
-//! table, calls `Startup::observe` after each of its turns. spec: rep-16
+//! exact keys and readiness. The pump calls `Startup::observe` after each of its turns.
+//! spec: rep-16
 //!
 //! Acting on part of the counts can be worse than waiting, and can deny a client within its limit.
 //! The part can have hits without the reset, the refund or the faster rate that cancels them. But

@@ -1,27 +1,24 @@
 //! The pump's turn, which moves counts between the counter table and the gossip node.
 //!
-//! Requests charge one *row* per key in the table, and never talk to the node, which replicates
-//! counts to the other members. The gossip thread (the *driver*) runs one turn per iteration of its
-//! loop to keep the two in step. A turn
+//! Requests charge one row per key in the table, and never talk to the node, which replicates
+//! counts to the other members. The driver runs one turn per iteration of its loop to keep the two
+//! in step. A turn
 //!
-//! 1. passes (*announces*) the local counts of rows that requests have changed to the node
-//!    (`outward`),
+//! 1. announces the local counts of rows that requests have changed to the node (`outward`),
 //! 2. rebuilds the rows of keys that an operator has reset (`resets`),
 //! 3. writes the totals that peers have sent into the table (`inward`), and
 //! 4. visits (*scrubs*) a slice of the table, to find changes that were never marked.
 //!
-//! Counts are per key and *epoch*, which is one time bucket of a window. They are announced as
-//! absolute values, so when the table evicts a row, the pump keeps its announced hits as the key's
-//! *base*, and adds them to the next row's count. Token buckets replicate a history of their hits
-//! instead, from which [`Buckets`] *replays* each key's debt.
+//! Counts are per key and epoch. They are announced as absolute values, so when the table evicts a
+//! row, the pump keeps its announced hits as the key's *base*, and adds them to the next row's
+//! count. Token buckets replicate a history of their hits instead, from which [`Buckets`] *replays*
+//! each key's debt.
 //!
 //! The [`Tunables`] bound the work of each step, so that a turn never keeps the driver from its
 //! socket for long. If work remains, the next turn starts at once. Otherwise [`Pump::choose_pause`]
 //! decides how long the driver sleeps.
 //!
-//! The node's *effects* are its outputs, which are mostly new totals of peers. A *dirty* row is
-//! marked as changed. A key *claims* a row when it gets one, and the new row starts from zero. A
-//! *checkpoint* is a record in a token bucket's history that gives a lower bound on its debt.
+//! A key *claims* a row when it gets one, and the new row starts from zero.
 
 pub(crate) mod books;
 mod inward;

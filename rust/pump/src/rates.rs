@@ -1,10 +1,10 @@
 //! Records when a token bucket's rate changed, so that a replay refills each period at its rate.
 //!
-//! Members replicate a bucket's hits, grouped in *intervals*, and each computes the debt by
-//! replaying them. Suppose that a key spends 100 tokens under `10r/s`, and a reload sets `1r/s` ten
-//! seconds later. The bucket is full by then, but a replay at the new rate alone would show 90
-//! tokens owed. So the first member to have a new rate publishes a *marker*: that rate, and the
-//! time at which it began. A rule's markers make up its [`Timeline`].
+//! Members replicate a bucket's hits, grouped in intervals, and each computes the debt by replaying
+//! them. Suppose that a key spends 100 tokens under `10r/s`, and a reload sets `1r/s` ten seconds
+//! later. The bucket is full by then, but a replay at the new rate alone would show 90 tokens owed.
+//! So the first member to have a new rate publishes a *marker*: that rate, and the time at which it
+//! began. A rule's markers make up its [`Timeline`].
 //!
 //! A marker has no message of its own. It is stored under a reserved key as a *checkpoint*, the
 //! kind of history record that normally holds a debt, and so is replicated, saved and expired like
@@ -23,7 +23,7 @@
 //!
 //! An interval's `width_ns` is its length, and `Interval::LIVE` intervals of each width are kept. A
 //! parameter named `own` is an interval with this member's rate, in the widest width that it
-//! writes. An *origin* is one run of a member.
+//! writes.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,9 @@
 //! Computes a token bucket's debt (tokens spent and not yet refilled) from its replicated history.
 //!
-//! The history has, for each member and *interval*, a number of hits and the time of the first.
-//! It can also have *checkpoints*, which are lower bounds on the debt. The debt is expressed as
-//! GCRA's theoretical arrival time (TAT), at which the bucket is full again. With T as the time
-//! that one hit takes to refill, a replay applies the records in order of time:
+//! The history has, for each member and interval, a number of hits and the time of the first. It
+//! can also have *checkpoints*, which are lower bounds on the debt. The debt is expressed as GCRA's
+//! theoretical arrival time (TAT), at which the bucket is full again. With T as the time that one
+//! hit takes to refill, a replay applies the records in order of time:
 //!
 //! ```text
 //! hits:        TAT = max(TAT, time of the first hit) + hits x T

@@ -1,10 +1,8 @@
 //! Tracks the pass over the table that follows a backward step of cluster time.
 //!
-//! *Cluster time* is the wall clock that the members agree on, and counters are dated by it. After
-//! it steps back, the rows of the counter table hold times and time buckets that lie in the future,
-//! and a token bucket would seem to owe the whole step. The *pump*, which moves counts between the
-//! table and gossip, therefore visits every row at full speed, a slice per turn, and moves it back
-//! to the new clock.
+//! After it steps back, the rows of the counter table hold times and time buckets that lie in the
+//! future, and a token bucket would seem to owe the whole step. The pump therefore visits every row
+//! at full speed, a slice per turn, and moves it back to the new clock.
 //!
 //! [`Rewind`] detects the step, by comparing cluster time with monotonic time, and hands out the
 //! slices. The same pass, without a step, serves to recompute the debts of all token buckets from

@@ -1,4 +1,4 @@
-//! Tells the gossip thread (the *driver*) which concurrency slots to report to its peers, and when.
+//! Tells the driver which concurrency slots to report to its peers, and when.
 //!
 //! A *slot* is a weight that a request holds on a key while it runs. Requests take and release
 //! slots in a [`SlotTable`], and each member sends its peers the weight that it holds of each key.

@@ -1,8 +1,8 @@
 //! Works out at which rate a token bucket refilled at each time, for a replay of its history.
 //!
-//! Members replicate a bucket's *history*: their hits per *interval*, each interval with its
-//! writer's rate. A *replay* computes the debt from those hits and the refill between them, so it
-//! needs the rate at each time. `Timeline::refill` gives that for one key, as a list of periods.
+//! Members replicate a bucket's *history*: their hits per interval, each interval with its writer's
+//! rate. A *replay* computes the debt from those hits and the refill between them, so it needs the
+//! rate at each time. `Timeline::refill` gives that for one key, as a list of periods.
 //!
 //! When a reload changes a bucket's rate, the first member to have the new rate publishes a
 //! *marker* of when it began (see [`crate::rates`]). A rate holds from its marker to the next.

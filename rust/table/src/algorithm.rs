@@ -3,20 +3,14 @@
 //! This is the only module of the crate that names the variants of [`Plan`]. Probing, claiming,
 //! eviction and the dirty bitmap work on any row, and call these methods for the rest.
 //!
-//! A [`Sub`] describes the rows of one rule. A row has two key words and a *head*, followed by a
-//! *ring* of local counts and then the remote totals, one word per epoch. A window's head holds its
-//! current epoch and local count. A token bucket's head holds its theoretical arrival time (TAT),
-//! at which it is full again. Members *replay* a token bucket from the times of its hits (see
-//! `bucket`).
+//! A row has two key words and a head, followed by a ring of local counts and then the remote
+//! totals, one word per epoch. A window's head holds its current epoch and local count. A token
+//! bucket's head holds its theoretical arrival time (TAT), at which it is full again. Members
+//! *replay* a token bucket from the times of its hits (see `bucket`).
 //!
-//! Other terms:
+//! A `Plan` is a rule's algorithm with its limit.
 //!
-//! - A `Plan` is a rule's algorithm with its limit. An *epoch* is one time bucket, and a window's
-//!   `closed` is the number of earlier epochs that still count: 0 for a fixed window.
-//! - A row's *generation* rises each time the row is reused. Words of another generation read as
-//!   empty.
-//! - *Local* counts are this member's hits, and *remote totals* are the sums over the other
-//!   members. The *driver* is the thread that replicates them.
+//! Words of another generation than the head's read as empty.
 
 use crate::Table;
 use crate::carry::OldRow;

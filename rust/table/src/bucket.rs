@@ -1,6 +1,6 @@
 //! Rows of token buckets, which record when local hits happened. The driver replays the hits of all
 //! members, and merges the resulting debt (tokens spent and not yet refilled) back into the row.
-//! Hits are grouped by *interval* of time.
+//! Hits are grouped by interval of time.
 //!
 //! ```text
 //! head     the theoretical arrival time (TAT)
@@ -13,15 +13,12 @@
 //! replayed debt, and never adds to it, so no hit counts twice. The words after the head carry the
 //! row's generation and their interval, and an interval uses the word of its parity.
 //!
-//! The *driver* is the gossip thread, and a *worker* decides requests. The TAT is the time at which
-//! the bucket is full again, in the plan's *ticks*, so the debt is the TAT minus now. One hit is
-//! `1 << tick_shift` ticks. A `Sub` describes a rule's rows, and a `Spot` is a row with its head as
-//! last read.
+//! The TAT is the time at which the bucket is full again, in the plan's *ticks*, so the debt is the
+//! TAT minus now. One hit is `1 << tick_shift` ticks.
 //!
-//! A row's *generation* rises each time the row is reused, and a word of another generation reads
-//! as empty. `still_alive` and `same_owner` check that the row still serves the same key. The
-//! plan's *epoch* is the length of an interval, its *depth* is its burst in ticks, and `NARROW` is
-//! the format of every token bucket's head.
+//! `still_alive` and `same_owner` check that the row still serves the same key. The plan's epoch is
+//! the length of an interval, its *depth* is its burst in ticks, and `NARROW` is the format of
+//! every token bucket's head.
 
 mod plans;
 

@@ -1,8 +1,7 @@
 //! Migrates counters to a new table, whose rules, order or size may differ, as after a reload.
 //!
-//! Each key has a *row* of atomic words. Its *head* word has the current count, and a *generation*
-//! that rises with each reuse. To *claim* a row is to take one for a key; the row is *pending*
-//! meanwhile.
+//! Each key has a row of atomic words. Its head word has the current count, and a generation that
+//! rises with each reuse.
 //!
 //! The new table inherits from a *predecessor* the rules that have the same counter identity. A
 //! claim in the new table then looks the key up in the old one, and so does a lookup that misses.
@@ -18,11 +17,10 @@
 //! No hit is lost or counted twice, provided that the old table is no longer charged. nginx's old
 //! workers do charge it meanwhile, and `changes` then completes the copy.
 //!
-//! A `Sub` describes the rows of one rule, and a `Spot` is a row with its head as last read. An
-//! *epoch* is one time bucket, and a row's *ring* has its counts of earlier epochs. A token
-//! bucket's head has its *TAT*, the time in *ticks* at which it is full again. A fixed window also
-//! keeps its *previous period*, the count of its last epoch, for usage exports. A row's `Worth` is
-//! `dead` if nothing in it counts any more, and *spent* if it has no previous period either.
+//! A token bucket's head has its *TAT*, the time in *ticks* at which it is full again. A fixed
+//! window also keeps its *previous period*, the count of its last epoch, for usage exports. A row's
+//! `Worth` is `dead` if nothing in it counts any more, and *spent* if it has no previous period
+//! either.
 // defines: adm-31
 
 mod changes;

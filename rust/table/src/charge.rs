@@ -4,21 +4,16 @@
 //!
 //! This is the general path for windows and token buckets; `fast` handles the common cases.
 //!
-//! The *head* is the word of a row that holds its generation, and either a window's epoch and local
-//! count or a token bucket's theoretical arrival time (TAT). A [`Spot`] is a row with its head as
-//! last read. When a CAS fails, the new head shows whether the row still serves the same key
-//! (`same_owner`). If so, the charge starts again from that head. If not, the function returns
-//! `None`, and the caller looks the key up again.
+//! The head is the word of a row that holds its generation, and either a window's epoch and local
+//! count or a token bucket's theoretical arrival time (TAT). When a CAS fails, the new head shows
+//! whether the row still serves the same key (`same_owner`). If so, the charge starts again from
+//! that head. If not, the function returns `None`, and the caller looks the key up again.
 //!
-//! Other terms:
+//! A window's `closed` is the number of earlier epochs that still count, and the row's ring holds
+//! their counts.
 //!
-//! - An *epoch* is one time bucket. A window's `closed` is the number of earlier epochs that still
-//!   count, and the row's *ring* holds their counts.
-//! - A row's *generation* rises each time it is reused. A `Sub` describes the rows of one rule.
-//! - A `View` is a window's row as read: the epoch to count in, the hits that count, and the head's
-//!   age in epochs. A head is *void* if it is implausibly far ahead, because the clock stepped
-//!   back.
-//! - A token bucket's *debt* is its TAT minus now, in *ticks*.
+//! A `View` is a window's row as read: the epoch to count in, the hits that count, and the head's
+//! age in epochs. A head is *void* if it is implausibly far ahead, because the clock stepped back.
 //!
 //! `planted` is true only when the model checker injects a bug.
 

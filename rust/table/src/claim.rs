@@ -1,11 +1,11 @@
 //! The lock-free protocol by which a key claims a row, such that a key never has two live rows.
 //!
 //! The table is a set-associative cache that threads or processes share. A key may use the *lines*
-//! of two or three *sets*, and its *row* of counts takes one or more 64-byte lines there. A claim
+//! of two or three *sets*, and its row of counts takes one or more 64-byte lines there. A claim
 //! runs when a lookup misses, and several workers may then claim for the same key at once.
 //!
-//! A row's *head* word holds its state and its *generation*, which rises with each reuse. Its *tag*
-//! is a fingerprint of its key, which lookups search first. A claim has four steps:
+//! A row's head word holds its state and its generation, which rises with each reuse. Its *tag* is
+//! a fingerprint of its key, which lookups search first. A claim has four steps:
 //!
 //! 1. Set the head to *pending* with the next generation, by compare-and-swap (see `seize`). Clear
 //!    the words whose shortened generation has wrapped, since they would look current.

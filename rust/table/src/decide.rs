@@ -16,13 +16,11 @@
 //! marks one dirty. A cost above the limit or the burst is denied and, without overdraft, changes
 //! nothing.
 //!
-//! Common requests take the paths in `fast`, and `decide_many` handles all the rest. A [`Sub`]
-//! describes the rows of one rule, and a [`Spot`] is a row with its head word as last read.
+//! Common requests take the paths in `fast`, and `decide_many` handles all the rest.
 //!
 //! The table is a set-associative cache, and a key *claims* a row on its first hit. A lookup first
 //! compares *tags*, the fingerprints of the keys in a set. The *front* is a small group of sets
-//! that keys fill first. A *dirty* row has hits to replicate. To *fail open* is to admit a charge
-//! uncounted.
+//! that keys fill first. To *fail open* is to admit a charge uncounted.
 //!
 //! Three fields of a `Charge` matter below:
 //!

@@ -12,8 +12,8 @@
 //! tag.
 //!
 //! A ban is one `Dated` word, with its start and its length, and strikes have the same form.
-//! `credible` ignores such a word if it starts implausibly far in the future. The *driver*, which
-//! is the gossip thread, sends the rows that are marked in two bitmaps to peers.
+//! `credible` ignores such a word if it starts implausibly far in the future. The driver sends the
+//! rows that are marked in two bitmaps to peers.
 //!
 //! ```text
 //! header   8 words

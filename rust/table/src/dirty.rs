@@ -12,11 +12,6 @@
 //!
 //! Level 0 is set before level 1, and cleared after it. A worker that is killed in between leaves a
 //! row that level 1 does not show, so each drain also scans 64 words of level 0.
-//!
-//! A row is at a *line* of a `Pool`, and a `Sub` describes the rows of one rule. A row's *head*
-//! word has its local count for the latest *epoch* (time bucket), and its *ring* has the counts of
-//! closed buckets. Its *generation* rises with each reuse, and words of another generation read as
-//! empty.
 // defines: adm-29
 
 use crate::Table;

@@ -12,8 +12,7 @@
 //! use-4
 //!
 //! A row is *hardly used* (`is_slight`) if it is not exhausted, and has at most two local hits or
-//! less than an eighth of its limit. A `Sub` describes the rows of one rule, and `Worth` what one
-//! row holds.
+//! less than an eighth of its limit.
 //!
 //! In the code, `taker` is the rule of the new key and `owner` the rule of the row that it might
 //! evict. `owned` is the lines that `owner` holds, and `wanted` the lines that `taker` would hold.

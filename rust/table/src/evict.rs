@@ -1,9 +1,8 @@
 //! Chooses the line for a new key, evicting another row if need be.
 //!
 //! The table is a set-associative cache that all rules share, and `claim` calls `choose` when a
-//! lookup misses. Each key has a *row* of one or more lines, whose *tag* is a fingerprint of the
-//! key. A `Sub` describes the rows of one rule. An *exhausted* row has no quota left. The *front*
-//! is a small group of sets that keys fill first, so that few keys touch few pages.
+//! lookup misses. An *exhausted* row has no quota left. The *front* is a small group of sets that
+//! keys fill first, so that few keys touch few pages.
 //!
 //! A key may use two *sets* of 16 lines, and in a private table a third in the front. Each line
 //! gets a [`Cost`], and the key takes the first that is available of:
@@ -28,11 +27,8 @@
 //! of up to 96 sampled rows of its rule, subject to the doorkeeper. Concurrent claims can exceed
 //! the cap by one row each.
 //!
-//! A line is one 64-byte *line*, and a *way* is a line's position within its set. A *claim* is a
-//! worker's unfinished attempt to take a row. A `Spot` is a line with its head word as last read,
-//! and a `Lookup` has a key's sets and fingerprint. An *epoch* is one time bucket. A fixed window
-//! also keeps its *previous period*, the count of its last epoch, for usage exports. A *quota* is a
-//! rule above the lowest [`Priority`](gabion_admit::period::Priority).
+//! A fixed window also keeps its *previous period*, the count of its last epoch, for usage exports.
+//! A *quota* is a rule above the lowest [`Priority`](gabion_admit::period::Priority).
 // defines: adm-28, adm-36
 
 use std::cmp::Reverse;

@@ -2,23 +2,22 @@
 //! epoch, or on a token bucket that has a row. They take the same steps as `charge`,
 //! without the rare cases. Anything else falls back to the general path, with nothing charged.
 //!
-//! `decide` tries these paths first. A window's *epoch* is its current time bucket. Windows that
-//! divide their limit among the members (`strict`) always take the general path.
+//! `decide` tries these paths first. Windows that divide their limit among the members (`strict`)
+//! always take the general path.
 //!
-//! A [`Sub`] describes the rows of one rule. A [`Spot`] is a row with its *head* as last read: the
-//! word that holds the row's generation, and a window's epoch and local count or a token bucket's
-//! theoretical arrival time (TAT). Each path finds the row (`probe_live`), computes the new head
-//! (`fit`), and installs it with one compare-and-swap (`commit`). `decide_fixed` does all three for
-//! a single fixed window, and can also deny.
+//! A [`Spot`] is a row with its head as last read: the word that holds the row's generation, and a
+//! window's epoch and local count or a token bucket's theoretical arrival time (TAT). Each path
+//! finds the row (`probe_live`), computes the new head (`fit`), and installs it with one
+//! compare-and-swap (`commit`). `decide_fixed` does all three for a single fixed window, and can
+//! also deny.
 //!
 //! A head is [`NARROW`], with a 24-bit count, or [`WIDE`], with 8 more bits of the count elsewhere
 //! in the word. `planted` is true only when the model checker injects a bug.
 //!
-//! A *local* count is this member's, and a *remote* one is the sum over its peers. The words after
-//! the head start at `RING`, and each carries the row's generation and its own epoch. The
-//! generation rises whenever the row is given to another key, so a word of another generation reads
-//! as 0. After a charge, `mark_reserved` flags the row for the gossip thread. After a denial,
-//! `mark_denied` protects the row from eviction.
+//! The words after the head start at `RING`, and each carries the row's generation and its own
+//! epoch. The generation rises whenever the row is given to another key, so a word of another
+//! generation reads as 0. After a charge, `mark_reserved` flags the row for the gossip thread.
+//! After a denial, `mark_denied` protects the row from eviction.
 
 use std::hint::cold_path;
 

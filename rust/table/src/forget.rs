@@ -1,13 +1,12 @@
-//! Exports and removes one key's counts, for the *driver*, the thread that replicates counts.
+//! Exports and removes one key's counts, for the driver, the thread that replicates counts.
 //!
 //! Replicated counts only grow, so an operator's reset of a key cannot be applied by subtraction in
 //! the table. The driver instead exports the key's local counts, frees its row, and rebuilds the
 //! row from the replicated counts that remain. It does the same when the member takes a new
-//! incarnation (the identity under which it replicates). *Local* counts are this member's, and
-//! *remote* counts are its peers'. A `Sub` describes the rows of one rule.
+//! incarnation (the identity under which it replicates).
 //!
-//! A key's *row* has a *head* word with its state and a *generation*, which rises with each reuse.
-//! The row's other words count only under that generation, so one write to the head frees the whole
+//! A key's row has a head word with its state and a generation, which rises with each reuse. The
+//! row's other words count only under that generation, so one write to the head frees the whole
 //! row.
 
 use gabion_rule::{Key, RuleIdx};

@@ -3,7 +3,7 @@
 //! concurrency limit, or the estimated cost of a reservation. Workers take and release slots, and
 //! the driver (the gossip thread) exchanges each key's weight with peers; see [`export`].
 //!
-//! It is independent of the rules, so it outlives reloads. A *row* has the id of a key, the name of
+//! It is independent of the rules, so it outlives reloads. A row has the id of a key, the name of
 //! its rule, and a head with flags, a generation and a weight. The weight is either this member's
 //! or the sum of its peers'. An id can have several rows, in three sets of eight, and they are
 //! added up. A row without weight keeps its id until another id takes it. The generation rises at

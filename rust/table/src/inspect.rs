@@ -4,12 +4,9 @@
 //! [`Table::inspect`] shows each line as a [`RowView`], and [`Table::describe`] names a word by its
 //! position, so that a trace can say which word a step touched.
 //!
-//! A *line* is one position in a *pool*, the memory that holds rows, and a `Sub` describes the rows
-//! of one rule. A key's *row* has two key words, a *head* with its state and current count, a
-//! *ring* of this member's earlier counts, and the *remote* totals of its peers. Each count is for
-//! one *epoch* (time bucket). To *claim* a row is to take it for a new key, which raises the row's
-//! *generation*. The other words carry the generation under which they were written, and count only
-//! if it is the head's. A reused row therefore needs no clearing.
+//! To *claim* a row is to take it for a new key, which raises the row's generation. The other words
+//! carry the generation under which they were written, and count only if it is the head's. A reused
+//! row therefore needs no clearing.
 
 use std::ops::Range;
 

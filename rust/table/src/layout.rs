@@ -20,12 +20,12 @@
 //! derives the same one. The header holds only a digest, by which a process checks that. The `AT_`
 //! constants are word positions in the header. spec: adm-37
 //!
-//! A key's *row* has two key words, a *head* with its current count, a *ring* of earlier local
-//! counts, and the *remote totals* of the other members, one word per *epoch* (time bucket). Each
-//! further line of a long row is a *tail*, with a head of its own. The row's *generation* rises
-//! when it is given to another key. A *tag* is a fingerprint of a row's key, and the *doorkeeper*
-//! lets a new key evict a row only on its second request. A row is *dirty* while it has hits that
-//! the *driver* (the gossip thread) has not collected, which it does in a *drain*.
+//! A key's row has two key words, a head with its current count, a ring of earlier local counts,
+//! and the remote totals of the other members, one word per epoch. Each further line of a long row
+//! is a *tail*, with a head of its own. The row's generation rises when it is given to another key.
+//! A *tag* is a fingerprint of a row's key, and the *doorkeeper* lets a new key evict a row only on
+//! its second request. A row is *dirty* while it has hits that the driver has not collected, which
+//! it does in a *drain*.
 
 use crate::algorithm::rows_per_key;
 use crate::front::Front;

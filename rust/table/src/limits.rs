@@ -1,11 +1,10 @@
 //! The table's bounds and tunables. Names end in their unit.
 //!
-//! The table is a set-associative cache: its *pool* is divided into *sets* of 16 *ways*, each a
-//! line of one 64-byte line. A key's *row* takes one or more lines, and its *head* word holds the
-//! current count. An *epoch* is one time bucket of a window, and is *closed* once it has ended. A
-//! key may use two sets. A rule is *capped* if it declares a `cardinality`, the number of its keys.
-//! A *remote total* is the other members' count for one epoch. A *private* table belongs to one
-//! process.
+//! The table is a set-associative cache: its *pool* is divided into *sets* of 16 *ways*, each one
+//! line of 64 bytes. A key's row takes one or more lines, and its head word holds the current
+//! count. An epoch is one time bucket of a window, and is *closed* once it has ended. A key may use
+//! two sets. A rule is *capped* if it declares a `cardinality`, the number of its keys. A *private*
+//! table belongs to one process.
 
 /// Private tables of at least this many bytes request huge pages. A table of the default size
 /// does not, so that it becomes resident only as it fills.

@@ -1,8 +1,8 @@
 //! Remembers in which epochs a rule has lost counts, through eviction, a full table or a reset, so
 //! that a usage export can say that it is incomplete. spec: use-6
 //!
-//! An *epoch* is one time bucket of a window. Workers record a loss when it happens, without a
-//! lock, and the export calls `losses_at` for the period that it reports.
+//! Workers record a loss when it happens, without a lock, and the export calls `losses_at` for the
+//! period that it reports.
 //!
 //! The records are in the header, one word for each rule and kind of loss, in the order in which
 //! they were first needed:

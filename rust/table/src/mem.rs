@@ -6,16 +6,13 @@
 //! try the interleavings of several workers. To show that the checker finds bugs, tests *plant* a
 //! `Fault`.
 //!
-//! Each key has a *row* of words, whose *head* word holds a count and a *generation* that rises
-//! with each reuse. To *claim* a row is to take it for a key. A *tag* is 32 bits with a fingerprint
-//! of a row's key, by which lookups find the row.
+//! Each key has a row of words, whose head word holds a count and a generation that rises with each
+//! reuse. A *tag* is 32 bits with a fingerprint of a row's key, by which lookups find the row.
 //!
 //! The faults use a few more terms. A claim publishes its key, *rescans* for a rival claim of the
 //! same key, and then makes the row *live*. A *stale* claim was abandoned by a killed worker. To
-//! *reserve* is to add hits to a head, after which the row is marked *dirty* for the *driver*, the
-//! gossip thread. An *epoch* is one time bucket, and the count of a closing bucket is *published*
-//! by copying it from the head to another word. A *remote total* is the other members' count, and a
-//! *tail* is a further line of a long row.
+//! *reserve* is to add hits to a head, after which the row is marked *dirty* for the driver. A
+//! remote total is the other members' count, and a *tail* is a further line of a long row.
 
 use crate::word::tag_hits;
 

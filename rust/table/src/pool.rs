@@ -1,15 +1,12 @@
 //! Identifies the row that occupies a line of the pool, and counts each rule's rows.
 //!
 //! All rules share one *pool* of 64-byte lines. A row's first line has two key words, which also
-//! name its rule, and a *head* with its state and its *generation*, which rises with each reuse. A
-//! long row continues in *tail* lines, whose heads hold the row's generation and the distance to
-//! the first line. Freeing the first line thus frees the tails, without a write to them.
+//! name its rule, and a head with its state and its generation, which rises with each reuse. A long
+//! row continues in *tail* lines, whose heads hold the row's generation and the distance to the
+//! first line. Freeing the first line thus frees the tails, without a write to them.
 //!
 //! Another worker can reuse a row while it is read, so the key words are trusted only if they carry
 //! the generation of the head. spec: adm-34
-//!
-//! A `Sub` describes the rows of one rule, and a `Spot` is a line with its head as last read. Lines
-//! are grouped into *sets* of 16 *ways*.
 //!
 //! To limit fragmentation, the shortest rows fill a set from its first way, and longer rows from
 //! its last way.

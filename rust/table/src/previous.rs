@@ -5,10 +5,8 @@
 //! row's head until the key's next hit, which moves it to the ring of closed buckets. The remote
 //! total has its own word per epoch. Such a row is only kept for longer. spec: use-1
 //!
-//! A *local* count is this member's, and a *remote total* is the sum over its peers. The *head* is
-//! the word with the latest local count. Every later word is *tagged* with its epoch and with the
-//! row's *generation*, which rises when the row is given to another key. A `Sub` describes the rows
-//! of one rule, and a `Spot` is a row with its head as last read.
+//! Every later word is *tagged* with its epoch and with the row's generation, which rises when the
+//! row is given to another key.
 
 use gabion_rule::{Key, RuleIdx};
 

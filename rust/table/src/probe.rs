@@ -3,15 +3,14 @@
 //! before any row is read.
 //!
 //! A set has 16 lines, and its tags are stored two to a word. A tag only suggests a match, since
-//! fingerprints collide and a freed row keeps its tag, so the row's key words decide. A [`Sub`]
-//! describes the rows of one rule, and a [`Spot`] is a row with its head word as last read. A
-//! lookup writes nothing, except that during a migration a miss copies the key's row from the
+//! fingerprints collide and a freed row keeps its tag, so the row's key words decide. A lookup
+//! writes nothing, except that during a migration a miss copies the key's row from the
 //! *predecessor*, the table that this one replaces at a reload.
 //!
 //! To *claim* a row is to take it for a new key. The row is *pending* until that is complete, and
-//! then *live*. Each claim raises the row's *generation*, which is in its head and in both key
-//! words. The front is a small group of sets that keys fill first, so that few keys touch few
-//! pages. The first and second set are among the others, of which there are `front.other_sets`.
+//! then *live*. Each claim raises the row's generation, which is in its head and in both key words.
+//! The front is a small group of sets that keys fill first, so that few keys touch few pages. The
+//! first and second set are among the others, of which there are `front.other_sets`.
 
 use crate::Table;
 use crate::evict::Claimant;

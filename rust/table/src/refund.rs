@@ -10,14 +10,9 @@
 //! the header says so locally. Each refund also counts the fixed key `Key::REFUND_MARK`, whose
 //! replication tells the other members. spec: bud-6
 //!
-//! The *driver* is the gossip thread. A token bucket's *debt* is the tokens that are spent and not
-//! yet refilled, in *ticks*, of which one hit has `1 << tick_shift`. An *epoch* is one time bucket
-//! of a window.
-//!
-//! A `Sub` describes the rows of one rule. A row's *head* word holds a window's local count, or the
-//! time at which a token bucket is full again (TAT). A token bucket also records its local hits by
-//! interval of time, for the driver to collect. A charge with `Act::Saturate` is recorded whatever
-//! the limit, and one with `Act::Enforce` only if it fits.
+//! A token bucket also records its local hits by interval of time, for the driver to collect. A
+//! charge with `Act::Saturate` is recorded whatever the limit, and one with `Act::Enforce` only if
+//! it fits.
 //!
 //! A refund is cut to what the member sees as used. Refunds that race at several members can still
 //! exceed the usage, which then reads as zero until later hits of that epoch make up for it.

@@ -1,9 +1,7 @@
 //! Stores the totals that other members counted in a key's row. A window's decisions add them to
 //! the local count.
 //!
-//! The *driver* (the gossip thread) calls this as counts arrive, while workers charge the same
-//! rows. An *epoch* is one time bucket. A row's *generation* rises each time that it is reused for
-//! another key.
+//! The driver calls this as counts arrive, while workers charge the same rows.
 //!
 //! A token bucket takes no totals, and gets its debt from [`Table::merge_level`] instead.
 //!

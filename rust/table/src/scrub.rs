@@ -1,7 +1,6 @@
 //! Scans of the whole table: the periodic scrub, and the rewind after a clock step.
 //!
-//! The *driver* (the gossip thread) normally runs both, in small steps. Each key has a *row* of
-//! words, which starts in one *line* of the table, and an *epoch* is the number of a time bucket.
+//! The driver normally runs both, in small steps.
 //!
 //! A row stores only the low 22 bits of an epoch number, and 46 bits of a token bucket's time. They
 //! are compared by serial number arithmetic, which is correct within half a wrap period, so a word
@@ -12,10 +11,6 @@
 //!
 //! The scrub reads no line that was never used, and only the header of a table without claims, so
 //! unused memory does not become resident.
-//!
-//! Lines are grouped into *sets* of 16 *ways*, and a line has a *tag* (a key's fingerprint) once it
-//! has been used. To *claim* a row is to take it for a new key, and the row's *head* word is
-//! *pending* meanwhile. A `Sub` describes the rows of one rule.
 // defines: adm-22
 
 use crate::Table;

@@ -9,7 +9,6 @@
 //!
 //! A header word has the time from which the counters are complete.
 //!
-//! A `Sub` describes the rows of one rule, and a `Spot` is a row with its *head* word as last read.
 //! A `View` is what was read from the row: `current` is the local count of the current bucket, and
 //! `used` is all hits in the window, peers' included. Of the kinds of `Act`, only `Enforce` and
 //! `Saturate` charge hits, so only they write here. `Read` and `Peek` just ask.

@@ -4,14 +4,7 @@
 //! [`Decision`]. The driver, which replicates counts, receives a [`DirtyRow`] for each row that
 //! changed, and a [`Publish`] for each remote total that it stores.
 //!
-//! Each key of a rule has a *row* of counts, which a worker *claims* on the key's first hit. A
-//! *hit* is a unit of cost, and an *epoch* is one time bucket of a window. A local count is
-//! *announced* once the driver has collected it for the other members, whose sum is the *remote
-//! total*.
-//!
-//! A *worker* is a thread or process that decides requests. A rule with *tiers* has a limit that
-//! depends on the key. A row's *head* is the word with its current count, and the *scrub* is the
-//! periodic scan that frees expired rows.
+//! A rule with *tiers* has a limit that depends on the key.
 
 use crate::limits::OPEN_LIMIT;
 use gabion_admit::{GcraPlan, Outcome, Pacing, Plan, Reading, Verdict};

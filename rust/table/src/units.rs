@@ -6,10 +6,8 @@
 //! not replicated, saved or kept beyond its bucket, so each member can lose less than one unit per
 //! bucket.
 //!
-//! An *epoch* is one time bucket. A `Sub` describes the rows of one rule, and a `Spot` is a row
-//! with its *head* word as last read. The remainder's word carries its epoch and the row's
-//! *generation*, which rises when the row is given to another key. It thus needs no clearing when
-//! either changes.
+//! The remainder's word carries its epoch and the row's generation, which rises when the row is
+//! given to another key. It thus needs no clearing when either changes.
 // defines: bud-2
 
 mod tallies;

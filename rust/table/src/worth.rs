@@ -1,9 +1,8 @@
 //! Ranks the rows of a rule for eviction. The lowest rank is evicted first.
 //!
 //! When the table has no free line for a new key, `evict` reads the `Worth` of each row that the
-//! key could replace. A row's *head* word has its local count for the latest *epoch* (time bucket),
-//! and its *ring* has the earlier ones. A token bucket's head has the time at which the bucket is
-//! full again.
+//! key could replace. A row's head word has its local count for the latest epoch, and its ring has
+//! the earlier ones. A token bucket's head has the time at which the bucket is full again.
 //!
 //! Expired rows are worth nothing. Others rank by their count, so that the keys which a flood
 //! invents go before a customer's, however large the limit is. Among equal counts, a row with hits
@@ -14,10 +13,9 @@
 //! A denial does not write to its row, so the epoch of each row's last denial is kept in four bits
 //! outside it.
 //!
-//! A `Sub` describes the rows of one rule, and a `Spot` is a row with its head as last read.
-//! *Local* hits are this member's. Ring words count only if they carry the head's *generation*,
-//! which rises when the row is given to another key. A fixed window also keeps the count of its
-//! previous *period* (window), for usage exports.
+//! Ring words count only if they carry the head's generation, which rises when the row is given to
+//! another key. A fixed window also keeps the count of its previous *period* (window), for usage
+//! exports.
 
 use crate::Table;
 use crate::layout::{REFS_A_WORD, RING, Sub};

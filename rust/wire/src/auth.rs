@@ -1,6 +1,6 @@
 //! Frame authentication: parses key files, and signs and verifies frames with HMAC-SHA256.
 //!
-//! Cluster members gossip in *frames*, one for each UDP datagram. If they share a key file, a
+//! Cluster members gossip in frames, one for each UDP datagram. If they share a key file, a
 //! signature keeps anyone else from forging counts. Frames are signed, not encrypted.
 //! `FrameWriter::finish` appends a *trailer* with the id of the key (1 byte) and the first 16 bytes
 //! of the HMAC, and the receiver calls `KeyRing::verify` before it parses any section.
@@ -8,8 +8,7 @@
 //! The HMAC also covers the intended `Receiver`. A first handshake frame, or *introduction*, cannot
 //! know its receiver yet, and is signed for `Receiver::UNKNOWN`.
 //!
-//! A *key* in this module is a signing secret, not a rate limit's key. A *node id* identifies a
-//! member, and is never 0.
+//! A *key* in this module is a signing secret, not a rate limit's key.
 
 use std::fmt;
 

@@ -2,14 +2,12 @@
 //! are exposed as iterators over the frame's bytes, so decoding does not allocate. A reader
 //! validates a whole list first, so those iterators cannot fail.
 //!
-//! These sections replicate counts. A count belongs to a *limiter* (a rule's set of counters), an
-//! *epoch* (a time bucket), a key and an [`Origin`]. Members send counts as [`Rows`] and confirm
-//! frames with an [`Ack`]. To repair losses they compare a [`Digest`], and ask for the differing
-//! part with a [`DigestRequest`].
+//! These sections replicate counts. A count belongs to a limiter, an epoch, a key and an
+//! [`Origin`]. Members send counts as [`Rows`] and confirm frames with an [`Ack`]. To repair losses
+//! they compare a [`Digest`], and ask for the differing part with a [`DigestRequest`].
 //!
-//! A *frame* is one UDP datagram, made of a header and *sections*. `SHORT` is the error for a body
-//! that is cut off. A writer checks the same bounds as its reader, so that a member never sends
-//! what its peers would reject.
+//! `SHORT` is the error for a body that is cut off. A writer checks the same bounds as its reader,
+//! so that a member never sends what its peers would reject.
 
 use gabion_rule::Key;
 

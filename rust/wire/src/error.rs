@@ -1,12 +1,9 @@
-//! Errors from decoding and writing *frames*, the UDP datagrams in which cluster members gossip.
+//! Errors from decoding and writing frames, the UDP datagrams in which cluster members gossip.
 //!
 //! A `WireError` is about input from the network. The receiver drops the frame and counts the cause
 //! in a metric. The causes include checks that the caller makes, such as that of the source
 //! address, so that one array of counters covers every drop. A `WriteError` tells a sender to start
 //! another frame, or shows a bug in the sender.
-//!
-//! A frame is a header and a list of *sections*. An *origin* is one run of a member, a *session* is
-//! one run of its gossip, and an *epoch* is the number of a time bucket.
 
 use thiserror::Error;
 

@@ -1,4 +1,4 @@
-//! The header of a *frame*, the UDP datagram in which cluster members gossip.
+//! The header of a frame, the UDP datagram in which cluster members gossip.
 //!
 //! The header says who sent the frame and when. A receiver reads it first, with `peek_header`, so
 //! that it can drop noise and other clusters' frames before it checks the signature. The layout is

@@ -11,6 +11,9 @@
 //! [`Header::check_cluster`], its own source check ([`WireError::UnknownSource`]),
 //! [`KeyRing::verify`], [`decode`], [`ReplayWindow::accept`]. Sections are thus parsed only after
 //! the MAC check, and applied only after the replay check. Introductions skip the replay check.
+//!
+//! A count belongs to a *limiter* (a rule's set of counters), an *epoch* (a time bucket), a key and
+//! an [`Origin`]. A *row* is a key with such a count.
 // defines: wire-4, wire-60
 #![forbid(unsafe_code)]
 

@@ -1,6 +1,6 @@
 //! The size and range limits of the wire format.
 //!
-//! Members gossip in *frames*: UDP datagrams with a header, *sections* and, if signed, a *trailer*.
+//! Members gossip in frames: UDP datagrams with a header, *sections* and, if signed, a *trailer*.
 //! Writers and readers check the same constants, so a frame that one member writes is never out of
 //! range for another. A cluster may mix releases, so raising a limit on the contents of a frame
 //! would make older members drop frames.

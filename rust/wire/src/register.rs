@@ -1,7 +1,7 @@
-//! The encoding of *registers*, the cluster-wide values that operators change and members gossip.
+//! The encoding of registers, the cluster-wide values that operators change and members gossip.
 //!
-//! There are two kinds. A *limiter* is a rule's set of counters, and its reset generation
-//! rises each time that an operator resets it. A *flag* switches rules on for a percentage of keys.
+//! There are two kinds. A limiter is a rule's set of counters, and its reset generation rises each
+//! time that an operator resets it. A *flag* switches rules on for a percentage of keys.
 //!
 //! An entry carries an absolute value, and `gabion-node` keeps the highest, so a frame may be lost,
 //! duplicated or delayed without harm. Entries have a fixed size. `check` and `read` apply the same
@@ -42,7 +42,7 @@ impl GenerationEntry {
 
     pub(crate) fn check(&self) -> Result<(), WriteError> {
         match self.generation {
-            0 => Err(WriteError::OutOfBounds("era")),
+            0 => Err(WriteError::OutOfBounds("generation")),
             _ => Ok(()),
         }
     }

@@ -5,16 +5,15 @@
 //! spread section lists its origins once and refers to them by index. With two-byte counts, a burst
 //! from one member costs 16 bytes per row, and a key that is hot everywhere 19 bytes per member.
 //!
-//! An *origin* is one run of a member, and a *limiter* is a rule's set of counters. The body of a
-//! spread section is as follows, where a number is a size in bytes and `v` is a varint:
+//! The body of a spread section is as follows, where a number is a size in bytes and `v` is a
+//! varint:
 //!
 //! ```text
 //! limiter 8, epoch v, number of origins v, then for each: node 8, incarnation 8
 //! for each key: key 12, number of counts v, then for each: origin index v, count v
 //! ```
 //!
-//! An *epoch* is the number of a time bucket, and a *row* is one origin's count of a key. A
-//! *digest* is a hash over rows, which members compare to find counts that gossip has lost.
+//! A digest is a hash over rows, which members compare to find counts that gossip has lost.
 
 use gabion_rule::Key;
 

@@ -2,12 +2,9 @@
 //!
 //! Replicated counts merge by maximum, so a count that one member deleted would come back from any
 //! peer. A *tombstone* is replicated instead, and tells every member what no longer counts. It
-//! either forgives the hits of a key that an operator has reset, or retires an *origin* (one run of
-//! a member) whose counts were *compacted*: added to the *archive*, one count per key for all
-//! departed members, so that each no longer needs memory of its own.
-//!
-//! A *limiter* is a rule's set of counters, an *epoch* is the number of a time bucket, and *cluster
-//! time* is the clock that members keep in step.
+//! either forgives the hits of a key that an operator has reset, or retires an origin whose counts
+//! were *compacted*: added to the *archive*, one count per key for all departed members, so that
+//! each no longer needs memory of its own.
 
 use gabion_rule::Key;
 

@@ -10,10 +10,7 @@
 //! byte in the rarer case that the length needs two. Nothing counts as written until then, which is
 //! what makes a failure harmless. Control sections add their own methods in their own modules.
 //!
-//! Most sections replicate counts. A *row* is a key with its count, and a *scope* names the rule,
-//! the time bucket and the member that the rows belong to. A *digest* is a hash over a scope's
-//! rows, and a member whose own digest differs sends a *repair request*. A signed frame ends in a
-//! *trailer* with its signature.
+//! Most sections replicate counts.
 
 use gabion_rule::Key;
 

@@ -1,4 +1,4 @@
-//! Lets the thread that reads and writes the state file use the gossip thread's *node*, the state
+//! Lets the thread that reads and writes the state file use the gossip thread's node, the state
 //! machine that holds all replicated counts.
 //!
 //! The gossip loop owns the node, and must not wait for a disk. So the state thread sends it short

@@ -1,4 +1,4 @@
-//! Loads a state file into the gossip state machine (the *node*), and saves the node to a file.
+//! Loads a state file into the node, and saves the node to a file.
 //!
 //! These functions run on the state thread, while the node stays with the gossip loop. Each
 //! `node.call` sends the loop a closure, a *job*, and waits for its result. Counts move in batches,

@@ -1,10 +1,9 @@
 //! The state thread, which loads the state file and saves it, so that counts survive a restart.
 //!
-//! The counts are in the *node*, the gossip state machine, which this thread reaches through short
-//! calls to the gossip loop. The *pump* is the step of that loop that moves counts between the node
-//! and the counter table. The thread merges the file into each new node, and saves that node.
-//! Without a state file, it runs [`super::handoff`] instead, which carries counts over a reload in
-//! memory.
+//! The counts are in the node, which this thread reaches through short calls to the gossip loop.
+//! The pump is the step of that loop that moves counts between the node and the counter table. The
+//! thread merges the file into each new node, and saves that node. Without a state file, it runs
+//! [`super::handoff`] instead, which carries counts over a reload in memory.
 //!
 //! A save happens after each load, once the pump has made its first pass over the table. After that
 //! it happens at each interval, reload and shutdown, if anything has changed. A key reset waits for

@@ -4,11 +4,9 @@
 //! until the peers have acknowledged them, or the time that the shutdown allows is up.
 //! [`Loop::flush`] then sends the last frames, and is also used before a pause for a reload.
 //!
-//! In this file the *node* is the gossip state machine, and the *pump* moves counts from the
-//! counter table into it. A *lease* is what a request in flight holds under a concurrency limit in
-//! gabiond. A peer must take it over, since the caller releases it later. Under `pace: exact` this
-//! member is also the *owner* of some keys, and grants their quota to the others. `grants` has the
-//! state of both.
+//! A *lease* is what a request in flight holds under a concurrency limit in gabiond. A peer must
+//! take it over, since the caller releases it later. Under `pace: exact` this member is also the
+//! *owner* of some keys, and grants their quota to the others. `grants` has the state of both.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Passes what discovery finds to the gossip state machine (the *node*).
+//! Passes what discovery finds to the node.
 //!
 //! The node contacts the addresses of the peer set. Without a gossip key it also takes frames only
 //! from their hosts, and from the further hosts that this module names. spec: link-5

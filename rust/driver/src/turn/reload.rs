@@ -4,9 +4,8 @@
 //! copies the counts to a new table, or has the loop switch tables at once and reports the end of
 //! the copy later.
 //!
-//! A reload gives rules new indexes. The *pump*, which moves counts between the table and the
-//! gossip state machine (the *node*), carries its state and the node's over to them. Whatever else
-//! names a rule by its index, such as a queued key reset, is renumbered here.
+//! A reload gives rules new indexes. The pump carries its state and the node's over to them.
+//! Whatever else names a rule by its index, such as a queued key reset, is renumbered here.
 
 use std::pin::pin;
 use std::sync::Arc;

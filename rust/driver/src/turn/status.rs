@@ -5,9 +5,7 @@
 //! more, so the review takes one only if a reader waits, or once a second for the *monitor*, which
 //! logs lasting faults of gossip.
 //!
-//! The *node* is the gossip state machine, and the *pump* moves counts between the node and the
-//! counter table. A usage *export* reports each customer's hits for billing, and must say what it
-//! may lack. A *lookup* is a list that maps one value to another, such as API keys to plans.
+//! A usage *export* reports each customer's hits for billing, and must say what it may lack.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};

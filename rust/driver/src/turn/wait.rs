@@ -1,8 +1,8 @@
 //! Sleeps between the iterations (*turns*) of the gossip loop.
 //!
-//! The loop's *pump* finds new hits by polling the counter table. The loop sleeps until the next
-//! poll or the next deadline of the gossip protocol (the *node*), unless a datagram or another
-//! thread ends the sleep. There are two special cases:
+//! The loop's pump finds new hits by polling the counter table. The loop sleeps until the next poll
+//! or the next deadline of the node, unless a datagram or another thread ends the sleep. There are
+//! two special cases:
 //!
 //! - While requests are rare, the loop *rests*: it polls far less often, and the next request wakes
 //!   it.

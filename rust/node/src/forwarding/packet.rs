@@ -1,10 +1,10 @@
 //! Encodes the counts of many origins into *packets*, for forwarding. spec: dis-3
 //!
 //! In a large cluster, members can *forward*: each round, a member passes the counts that have
-//! risen to a few random peers, whichever *origin* (run of a member) counted them. A round thus
-//! sends the same updates to several peers. They are therefore encoded once, as ready-made `spread`
-//! sections that are copied unchanged into each peer's frame. A packet always fits a frame beside
-//! the header, an ack and the signature. It holds the counts as they were when it was built.
+//! risen to a few random peers, whichever origin counted them. A round thus sends the same updates
+//! to several peers. They are therefore encoded once, as ready-made `spread` sections that are
+//! copied unchanged into each peer's frame. A packet always fits a frame beside the header, an ack
+//! and the signature. It holds the counts as they were when it was built.
 //!
 //! A section covers one limiter and epoch. It lists its origins once, and then each key with a
 //! count per origin. A row from one member thus takes about 16 bytes, and a key that is hot on m

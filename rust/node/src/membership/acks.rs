@@ -1,8 +1,8 @@
 //! Sequence numbers, acks, round-trip estimation and loss detection on one link.
 //!
-//! A link exchanges datagrams (*frames*) with one peer, and has a `Tx` for those that it sends and
-//! an `Rx` for those that it receives. The scheme resembles QUIC's: every frame has a new number,
-//! and an ack has the largest number received and a bitmap of the 64 before it. `Tx` remembers what
+//! A link exchanges datagrams (frames) with one peer, and has a `Tx` for those that it sends and an
+//! `Rx` for those that it receives. The scheme resembles QUIC's: every frame has a new number, and
+//! an ack has the largest number received and a bitmap of the 64 before it. `Tx` remembers what
 //! each frame carried, and hands that back when the frame is lost.
 //!
 //! Only frames that request an ack make one due, so acks never trigger acks. The receiver sends the
@@ -10,7 +10,7 @@
 //! frame. spec: link-7
 //!
 //! At most [`MAX_IN_FLIGHT`] (64) such frames await an ack. While that window is full, the link
-//! sends no further *rows* (counts) from the *dirty log*, the list of this member's published rows.
+//! sends no further rows (counts) from the dirty log, the list of this member's published rows.
 //!
 //! A frame is lost when a frame at least [`LOSS_GAP_FRAMES`] (3) numbers later is acknowledged
 //! first, or after the retransmission timeout of [`Tx::rto_ns`]. Frames themselves are not resent.

@@ -6,9 +6,8 @@
 //! so each envelope says for how long its sender wants copies in return. A frame that is too large
 //! for one envelope travels in two halves, which are joined here.
 //!
-//! A *link* is the state for one peer address. A *hello* is a frame of the handshake, which is
-//! repeated until the peer answers. Keepalives are `idle_heartbeat_ns` apart, times the link's
-//! factor `slow`, which exceeds 1 only in a large cluster that forwards.
+//! Keepalives are `idle_heartbeat_ns` apart, times the link's factor `slow`, which exceeds 1 only
+//! in a large cluster that forwards.
 //!
 //! A member sends copies in three cases:
 //!

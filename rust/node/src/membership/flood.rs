@@ -8,7 +8,7 @@
 //! also share one further budget of 2,000 per second, which caps their total. The excess is dropped
 //! and counted (`refused_strangers`).
 //!
-//! Verified sessions are exempt, because spoofing one requires its *incarnation*, a 64-bit number
+//! Verified sessions are exempt, because spoofing one requires its incarnation, a 64-bit number
 //! that identifies that run of the member.
 //!
 //! Replies to unlisted sources have a separate budget, so that forged source addresses cannot make

@@ -1,10 +1,9 @@
 //! The outer layer of frames: checks those that arrive, and writes headers, hellos and acks.
 //!
-//! A frame is one datagram between two members, and a *link* is the state for one peer address. A
+//! A frame is one datagram between two members, and a link is the state for one peer address. A
 //! *hello* carries a nonce, and a peer's session is *verified* (`proven` in the code) once it has
-//! echoed this member's nonce. A *session* is one start of gossip within an *incarnation*, which is
-//! one run of the member with a given node id. The receive path calls `open` and then `accept`. The
-//! send path calls `write_hello`, or `begin_frame` before it writes a frame's content.
+//! echoed this member's nonce. The receive path calls `open` and then `accept`. The send path calls
+//! `write_hello`, or `begin_frame` before it writes a frame's content.
 //!
 //! A frame is either an *introduction*, which has only a hello and is outside the link's sequence,
 //! or a *sequenced* frame of a verified session. A verified session's frames are recognised by

@@ -1,21 +1,11 @@
 //! The state of one link: the peer at an address, its handshake, acks, status and liveness.
 //!
-//! A *link* is the state for one peer address, and every configured address has one. The link
+//! A link is the state for one peer address, and every configured address has one. The link
 //! outlives the processes that answer there: its [`Peer`] is the session that was last verified at
 //! the address. Replication and repair keep their own state for each link, under the link's id.
 //!
 //! A link's health has several levels. It is *up* while a verified peer is heard, *confirmed* once
 //! that peer has acknowledged a frame, and *caught up* once neither side lacks earlier counts.
-//!
-//! These terms recur below:
-//!
-//! - A *frame* is one datagram. A *hello* is the frame of the handshake, and a session is
-//!   *verified* once it has echoed the nonce in this member's hello.
-//! - An *origin* is one run of a member, and a *session* is one start of gossip within that run.
-//! - A *status* is the message in which a member describes itself, such as its release.
-//! - A *limiter* is a rule's set of counters, and a *row* is one count.
-//! - A *digest* is a hash, here of counts or of a *lookup* (an operator's list of keys). *Repair*
-//!   compares digests of counts with the peer, and fetches the rows that differ.
 // defines: link-1
 
 use std::net::SocketAddr;

@@ -1,13 +1,10 @@
 //! The life cycle of links: changes to the peer set, handshakes, and peers going up and down.
 //!
-//! A *link* is the state for one peer address, and the *peer set* is the list of addresses from
-//! configuration or discovery. A process is named by its node id, its *incarnation* (one run of the
-//! member) and its *session*, which rises when gossip restarts within that run. Each change of a
-//! link is queued as a `LinkEvent`, for the node's other components.
+//! A process is named by its node id, its incarnation (one run of the member) and its *session*,
+//! which rises when gossip restarts within that run. Each change of a link is queued as a
+//! `LinkEvent`, for the node's other components.
 //!
-//! In the handshake, each side sends a hello with a nonce. A session is *verified* (`proven`) once
-//! it has echoed the other side's nonce, which shows that it receives datagrams at that address.
-//! spec: link-2, link-3
+//! In the handshake, each side sends a hello with a nonce. spec: link-2, link-3
 //!
 //! Data from an unverified session is ignored. To prevent amplification, replies to its address
 //! total at most [`UNPROVEN_REPLY_FACTOR`] (3) times the bytes received from it, and all such

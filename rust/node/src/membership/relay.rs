@@ -1,15 +1,14 @@
 //! Relays rows around a broken link. spec: link-12
 //!
-//! Normally each member sends its counts (*rows*) directly to every peer. If A cannot reach B but
-//! both reach C, then C passes A's rows on to B, so that B still counts A's hits.
+//! Normally each member sends its rows directly to every peer. If A cannot reach B but both reach
+//! C, then C passes A's rows on to B, so that B still counts A's hits.
 //!
 //! Each member announces in its keepalives the peers that it cannot reach. Of the members that
 //! reach both ends, the one with the lowest node id relays the announcer's rows, naming their
 //! origin explicitly. Relaying stops when the announcements do. A member that uses forwarding, in
 //! which rows travel through random peers anyway, announces nothing.
 //!
-//! A *link* is the state for one peer address, and an *origin* is one run of a member. A link is an
-//! *alias*, and unused, if another link leads to the same member.
+//! A link is an *alias*, and unused, if another link leads to the same member.
 //!
 //! A peer is unreachable after 5 s without a valid frame, 3.5 s without progress in its acks, or
 //! four consecutive timeouts. The timeouts need 0.9 s after an unacknowledged update, and are

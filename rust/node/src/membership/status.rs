@@ -9,9 +9,8 @@
 //! Received statuses reveal peers with an older release, or with another *counter secret*. That
 //! secret hashes requests into counter keys, and the *key fingerprint* identifies it.
 //!
-//! A *limiter* is a rule's set of counters, and a *link* is the state for one peer address. A
-//! *limit digest* is a hash of one limiter's settings. Comparing these shows which limiters a peer
-//! enforces, and whether their settings differ. Each member still enforces its own limits.
+//! A *limit digest* is a hash of one limiter's settings. Comparing these shows which limiters a
+//! peer enforces, and whether their settings differ. Each member still enforces its own limits.
 // spec: link-17
 
 use std::collections::BTreeMap;

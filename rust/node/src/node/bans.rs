@@ -1,10 +1,9 @@
 //! Replicates bans, exemptions and the lists of denied keys.
 //!
 //! A *ban* denies a key's requests for a time, and an *exemption* frees a key from limits. Both
-//! must reach every member, so they are stored in *registers*: replicated values of which every
-//! member keeps the greatest. A *tombstone* is a register that normally records a key reset. The
-//! caller publishes what this member has decided, and polls the `*_since` methods for what has
-//! changed.
+//! must reach every member, so they are stored in registers: replicated values of which every
+//! member keeps the greatest. The caller publishes what this member has decided, and polls the
+//! `*_since` methods for what has changed.
 //!
 //! Each kind of entry travels in its own way:
 //!

@@ -11,8 +11,7 @@
 //! in flight), and they share the secret that counter keys are hashed with.
 //!
 //! A channel is *open* once the peer has answered. If the peer then acknowledges nothing for 250
-//! ms, it is *silent*: this member gives up on it, and its keys move to other owners. A *link* is
-//! the state for one peer address, and an *origin* is one run of a member.
+//! ms, it is *silent*: this member gives up on it, and its keys move to other owners.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;

@@ -1,7 +1,7 @@
 //! Control commands: limiter resets, flag changes and key resets, issued here or received from
 //! peers.
 //!
-//! Counts only grow, so no command changes one. Each is merged into the *registers*, the replicated
+//! Counts only grow, so no command changes one. Each is merged into the registers, the replicated
 //! settings, from where it reaches every member:
 //!
 //! - A limiter reset raises the limiter's reset generation, under which it counts afresh.
@@ -10,12 +10,10 @@
 //!
 //! Tombstones also record retired origins and retained limiters, so those arrive here as well. A
 //! retired origin is a past run of a member whose counts are compacted, and a retained limiter is a
-//! removed rule whose counts are kept. Released names call a command an *order*.
+//! removed rule whose counts are kept.
 //!
 //! Registers are logged in the order of their changes, so callers poll for news by *log position*
-//! (`position`). A *limiter* is a rule's set of counters, and an *epoch* is one of its time
-//! buckets. The *pump* is the node's caller, which copies counts to and from the *counter table*,
-//! where a key's *row* decides its requests.
+//! (`position`).
 
 use std::collections::BTreeSet;
 

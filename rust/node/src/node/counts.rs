@@ -6,22 +6,15 @@
 //! reported bound on over-admission. To *publish* a count is to release it for sending, and a
 //! cell's `emitted` is its last published count.
 //!
-//! Remote counts arrive in two forms. A *rows* section has the counts of one origin, and a *spread*
+//! Remote counts arrive in two forms. A rows section has the counts of one origin, and a *spread*
 //! section has forwarded counts of many. Each section covers one limiter and epoch, whose cells
-//! make up an *epoch group* of the store. A cell, named by its `id`, holds every origin's count of
+//! make up an epoch group of the store. A cell, named by its `id`, holds every origin's count of
 //! one key.
 //!
-//! For a token bucket, the epoch is an interval and the count is an encoded [`Record`]. A *limiter*
-//! is a rule's set of counters, an *epoch* is a time bucket, and this *incarnation* is this run of
-//! this member.
+//! For a token bucket, the epoch is an interval and the count is an encoded [`Record`].
 //!
-//! Two more terms select branches here:
-//!
-//! - A row is *deferred* if its sender held it back for longer than usual, so that more hits share
-//!   one update. Its increase then does not show the key's rate.
-//! - A link is *caught up* once neither side lacks earlier counts. Until then, and during a
-//!   *repair* (a request for rows that a comparison of hashes showed to be missing), old rows
-//!   arrive.
+//! A row is *deferred* if its sender held it back for longer than usual, so that more hits share
+//! one update. Its increase then does not show the key's rate.
 
 use std::cmp::Ordering;
 

@@ -10,8 +10,8 @@
 //!
 //! A relay uses only links that need no detour themselves, so a detour has exactly two hops.
 //!
-//! A *link* is the state for one peer address. Envelopes travel as *parcels*, single messages that
-//! go out in a link's next frame. `touch` updates a link's deadline, so that it sends them at once.
+//! Envelopes travel as *parcels*, single messages that go out in a link's next frame. `touch`
+//! updates a link's deadline, so that it sends them at once.
 
 use gabion_wire::{Envelope, Parcel, Piece, peek_header};
 

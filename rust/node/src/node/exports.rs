@@ -12,13 +12,12 @@
 //!
 //! A leave message does not show such a stop: nginx also sends one at each reload, and a member
 //! sends one when its hand-over has timed out. So the member that stops announces the fact in its
-//! status. Its peers write the stop into a *register* (a replicated value) for its address, which
+//! status. Its peers write the stop into a register (a replicated value) for its address, which
 //! reaches later members too. Whoever hears a hello from that address overwrites the register.
 //!
 //! To *hand over* is to send a stopping member's counts to its peers, and a *hello* is the first
-//! message of a handshake. A *link* is the state for one peer address, and is *caught up* once
-//! neither side lacks earlier counts. A `Presence` is the latest sign of whether a member runs at
-//! an address: a hello or a stop, with its time.
+//! message of a handshake. A `Presence` is the latest sign of whether a member runs at an address:
+//! a hello or a stop, with its time.
 //!
 //! A member that forwards announces no stop, and nginx announces a stop only after `QUIT`, once its
 //! other workers have ended. Members that list the address renew the register. A start does not

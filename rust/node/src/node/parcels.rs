@@ -11,9 +11,8 @@
 //!
 //! Peers are named by *member id*, a hash of node id and incarnation.
 //!
-//! A *link* is the state for one peer address, and a peer's *status* is the message in which it
-//! states its release and features. A *limiter* is a rule's set of counters. It is *unlisted* if it
-//! is local or removed, and so is not compared with those of peers.
+//! A limiter is a rule's set of counters. It is *unlisted* if it is local or removed, and so is not
+//! compared with those of peers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;

@@ -1,6 +1,6 @@
 //! Lets the node's caller see and steer when local counts are published.
 //!
-//! To *publish* a count (a *row*) is to release it for sending to peers. Sending each hit at once
+//! To *publish* a count (a row) is to release it for sending to peers. Sending each hit at once
 //! would be costly, so the *error budget* lets the members hold back a small part of a key's
 //! remaining quota. A changed count is *urgent* once its unpublished hits reach this member's share
 //! of the error budget, and then goes out in the next *send round*. Other counts wait for a flush

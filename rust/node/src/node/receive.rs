@@ -1,22 +1,12 @@
 //! The receive path: checks a datagram, and routes its sections to the components.
 //!
-//! A datagram holds one *frame*: a header and a list of typed *sections*, such as counts (*rows*),
-//! an ack, or hashes of counts (*digests*). A *link* is the state for one peer address. Membership
-//! owns the links, the store merges counts, and repair compares digests to find lost rows.
+//! A datagram holds one frame: a header and a list of typed *sections*, such as rows, an ack, or
+//! hashes of counts (digests). Membership owns the links, the store merges counts, and repair
+//! compares digests to find lost rows.
 //!
 //! Membership authenticates the frame and finds its link. An *introduction* only advances the
 //! handshake. A *sequenced* frame is accepted once, and only from the link's verified session. Any
 //! section can change a link, so link events are dispatched after each.
-//!
-//! These terms recur below:
-//!
-//! - A *hello* is the message of the handshake, which *verifies* a peer's session.
-//! - A *status* describes its sender, such as its release, its clock and whether it is leaving.
-//! - *Registers* are the replicated values that are not counts: limiter resets, flags, key
-//!   resets (*tombstones*), manual bans, and customers' names and *former* keys for usage exports.
-//! - A *channel* is a reliable stream for exact limits, and a *segment* is its part of a frame. A
-//!   *parcel* is a single message that is not resent.
-//! - A *snapshot* is a bulk copy of counts for a member that is catching up.
 
 use std::net::SocketAddr;
 

@@ -6,9 +6,6 @@
 //! resulting [`Renumbering`] is applied to every component. A removed limiter is *retained*: it is
 //! no longer enforced, but its counts are kept in case it returns.
 //!
-//! A *limiter* is a rule's set of counters, and is named in frames by a hash, its *wire name*. A
-//! *link* is the state for one peer, and a *channel* is a link's message stream for exact limits.
-//!
 //! If the limiters have changed, the member raises the revision in its status (spec: link-20). The
 //! member and its peers then exchange their lists of limiters and compare digests, which fetches
 //! the counts of a new limiter.

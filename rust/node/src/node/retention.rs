@@ -1,9 +1,8 @@
 //! Keeps the counts of limiters that this member does not have, so that they survive reloads and
 //! restarts while their rule is absent.
 //!
-//! A *limiter* is a rule's set of counters. If a rule is removed by mistake and restored an hour
-//! later, its clients should not get a fresh quota. The *table* holds the counters that decide
-//! requests, with a *row* per key, and the node holds their replicated copy.
+//! A limiter is a rule's set of counters. If a rule is removed by mistake and restored an hour
+//! later, its clients should not get a fresh quota.
 //!
 //! A reload keeps a removed rule's rows in the table, after those of the configured rules, for 24
 //! hours or for as long as its hits can count, if that is shorter. The first reload after that

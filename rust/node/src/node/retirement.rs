@@ -1,6 +1,6 @@
 //! Retires departed origins, so that memory does not grow with every restart in the cluster.
 //!
-//! Each run of a member is an *origin* with its own counts, and is numbered by an *incarnation*.
+//! Each run of a member is an origin with its own counts, and is numbered by an incarnation.
 //! Retiring origins merges their counts into one *archive* count per key, and a replicated record
 //! (a *tombstone*) makes every member do the same. The compactor decides which origins have
 //! departed, and this module decides when it is safe to act. A live member that was retired by

@@ -4,12 +4,11 @@
 //! does no harm.
 //!
 //! The *bases* of reset keys are saved with the counts, so that they survive a reload. A reset
-//! clears a key's row in the table, but replicated counts only grow. The pump, which moves counts
-//! between the table and the node, therefore adds a base to the row's count. spec: pmp-16
+//! clears a key's row in the table, but replicated counts only grow. The pump therefore adds a base
+//! to the row's count. spec: pmp-16
 //!
 //! For example, a key that is reset after 70 local hits has a base of 70. Five hits later its row
-//! shows 5, and this member publishes 75. The *table* holds the counters that decide requests, and
-//! an *incarnation* is one run of this member.
+//! shows 5, and this member publishes 75.
 
 use std::collections::BTreeMap;
 

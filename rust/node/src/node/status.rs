@@ -4,10 +4,7 @@
 //! The node replicates one member's counts, and its caller reads these methods for readiness
 //! checks, metrics and status pages. Most only gather what the node's components know.
 //!
-//! The *bound* estimates how many hits the cluster may admit beyond a limit. A starting member is
-//! *caught up* once it has its peers' counts, which arrive as a bulk copy (a *snapshot*) or by
-//! comparing hashes (*digests*). A *link* is the state for one peer address, and a member's
-//! *status* is a message that describes it to its peers.
+//! The *bound* estimates how many hits the cluster may admit beyond a limit.
 
 use std::net::SocketAddr;
 

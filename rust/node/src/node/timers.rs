@@ -1,24 +1,16 @@
 //! The node's periodic work, and the computation of its next deadline.
 //!
 //! The node has no thread or clock of its own, so its caller gives it a *tick* at the time that it
-//! asks for. A tick publishes the counts (*rows*) that are due, runs the timers of repairs and of
-//! *links* (one per peer), adjusts the cluster clock and expires *epochs* (time buckets). Once a
-//! second it also runs the slower tasks in `upkeep`. At [`Node::next_deadline`], a tick followed by
-//! `poll_transmit` until `None` clears that deadline, so a caller that waits for it neither spins
-//! nor runs late.
+//! asks for. A tick publishes the rows that are due, runs the timers of repairs and of links (one
+//! per peer), adjusts the cluster clock and expires epochs. Once a second it also runs the slower
+//! tasks in `upkeep`. At [`Node::next_deadline`], a tick followed by `poll_transmit` until `None`
+//! clears that deadline, so a caller that waits for it neither spins nor runs late.
 //!
 //! Computing a link's deadline asks every component, so deadlines are cached. Code that changes one
 //! link calls [`Node::touch`], and code that may affect all links invalidates the cache.
 //!
-//! These terms recur below:
-//!
-//! - *Cluster time* is the wall clock that the members keep aligned. It is corrected gradually (a
-//!   *slew*) or at once (a *step*).
-//! - A *digest* is a hash of counts, and *repair* fetches the rows of digests that differ. A
-//!   *snapshot* is a bulk copy of counts for a member that is catching up.
-//! - With *forwarding*, counts spread as *packets* through random peers, and are compared by
-//!   *whole* digests, which cover the counts of all members.
-//! - *Registers* are replicated values such as resets, and *parcels* are single messages to a peer.
+//! *Cluster time* is the wall clock that the members keep aligned. It is corrected gradually (a
+//! *slew*) or at once (a *step*).
 
 use crate::api::{Effect, Note};
 use crate::chore::Chore;

@@ -1,15 +1,9 @@
 //! The send path: visits due links round-robin, and fills each frame from the components.
 //!
-//! The node's caller polls `poll_transmit` for datagrams (*frames*) to send. A *link* is the state
-//! for one peer. For each frame, the components first reserve space in a `Plan`, which is then
-//! written in one pass. A *row* is one count, a *register* is a replicated setting such as a reset
-//! or a flag, and a *digest* is a hash of counts that lets the peer find lost rows. A *snapshot* is
-//! a bulk copy of counts for a peer that is catching up.
+//! The node's caller polls `poll_transmit` for datagrams (frames) to send. For each frame, the
+//! components first reserve space in a `Plan`, which is then written in one pass.
 //!
-//! The *window* limits a link's unacknowledged frames. A *status* describes this member to its
-//! peers, a *channel* is a reliable stream for exact limits, and a *parcel* is a single message.
-//! With *forwarding* (`spread`), rows travel in *packets* through random peers, and are compared by
-//! *whole* digests, which cover the counts of all members.
+//! The *window* limits a link's unacknowledged frames.
 //!
 //! Links send one frame at a time, or up to 32 while a link has published rows left, so that its
 //! peer wakes once for them.

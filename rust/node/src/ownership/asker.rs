@@ -2,8 +2,8 @@
 //! claims.
 //!
 //! Under an exact limit, one member *owns* each key and decides who gets its quota. A request at
-//! any member waits here (is *parked*) until the owners of all its keys have ruled. The *adapter*,
-//! the proxy module or server that received the request, then admits or denies it.
+//! any member waits here (is *parked*) until the owners of all its keys have ruled. The adapter
+//! then admits or denies it.
 //!
 //! A *claim* is a request's need for hits on one counter. An *ask* is the message that requests
 //! them from the counter's owner. The owner grants it, denies it, or reports the limit as *full*:

@@ -16,7 +16,7 @@
 //!
 //! Gauges also carry *marks*, which say that requests are queued for a key (see `queues::marks`).
 //!
-//! In nginx the slot table outlives the *driver*, the gossip loop that runs this code. A new driver
+//! In nginx the slot table outlives the driver, the gossip loop that runs this code. A new driver
 //! therefore rewrites the weights that the earlier driver left, once it has heard from every peer.
 //!
 //! `Books` is the access to the slot table, and the `Roster` lists the peers with an open channel.

@@ -27,10 +27,8 @@
 //! closes, its asks and grants are dropped. The grants of requests in flight stay for a second as
 //! *orphans*, since the member may only be reloading and will then register them again.
 //!
-//! A *slot* is what a request in flight holds under a concurrency limit, and a *gauge* is a peer's
-//! report of its slots in use. A *channel* is the reliable message stream to one peer. A peer
-//! *confirms* its gauge on request, because an old one must not deny an ask. A *tenant* is a group
-//! of queued requests, and an *inherited* grant is one that an earlier owner gave.
+//! A peer *confirms* its gauge on request, because an old one must not deny an ask. A *tenant* is a
+//! group of queued requests, and an *inherited* grant is one that an earlier owner gave.
 // defines: que-6
 
 mod account;

@@ -10,8 +10,8 @@
 //! A waiter joins the [`Line`] of its key and limit, and sends an ask to the key's owner. The owner
 //! serves tenants and members in turn, and its grant is the waiter's *turn*. A request first gets a
 //! turn in each of its queues, one after the other, and then the *asker*, the component that sends
-//! all asks, collects its other claims. A request is identified by its *ticket*, and its *adapter*
-//! is the proxy module or server that received it.
+//! all asks, collects its other claims. A request is identified by its *ticket*, and its adapter is
+//! the proxy module or server that received it.
 //!
 //! # Which waiters ask
 //!

@@ -3,10 +3,6 @@
 //! The driver (the gossip thread's loop) passes such a request to [`Ownership::enqueue`], and later
 //! collects the outcome from `Ownership::take_rulings`, as for a request without a queue. The
 //! `queues` module does the work.
-//!
-//! A *slot* is what a request in flight holds under a concurrency limit. A *claim* is a request's
-//! need on one counter, and a *ruling* is the outcome of one claim. The *adapter* is the proxy
-//! module or server that received the request.
 
 use std::collections::BTreeMap;
 

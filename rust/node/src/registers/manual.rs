@@ -1,8 +1,8 @@
 //! The registers of bans and exemptions that an operator has given manually. spec: ban-13
 //!
 //! A ban denies a client's requests, and an exemption frees a client from limits. Each is a
-//! *register*: a value that members pass on to each other, and merge so that all end up with the
-//! same one. A change moves the entry to the end of the register log, from which each link sends.
+//! register: a value that members pass on to each other, and merge so that all end up with the same
+//! one. A change moves the entry to the end of the register log, from which each link sends.
 //!
 //! An entry has a *term*, which says when the ban or exemption was given and when it ends, and a
 //! separate expiry of the register. An entry that has ended or was lifted stays until that expiry,

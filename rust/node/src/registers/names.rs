@@ -2,7 +2,7 @@
 //!
 //! Counter keys are hashes, so an export needs the customers' names to label its figures. Members
 //! share them through the *register log*, the numbered list of changed values from which each link
-//! sends. The *adapter* is the program that embeds the node.
+//! sends.
 //!
 //! A member can have a name for each of its customers, so the node keeps no copy of them. Its log
 //! only says which *places* (indexes) in the adapter's store have changed, and a frame gets what is

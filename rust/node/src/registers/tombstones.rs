@@ -15,9 +15,7 @@
 //! A *retired origin* is a past run of a member, whose counts have been merged with those of other
 //! past runs. A *retained limiter* is a removed rule whose counts are kept. Both use the
 //! `Retirement` record, and a ban uses the record of a key reset, with an epoch that no count has.
-//! An *epoch* is one time bucket, and a *range* retires all runs whose numbers lie in it. A
-//! *register* is a value that members pass on to each other through a log, and this module keeps
-//! each tombstone's position in that log.
+//! An epoch is one time bucket, and a *range* retires all runs whose numbers lie in it.
 // spec: ord-15
 
 use std::collections::BTreeMap;

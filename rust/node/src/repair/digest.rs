@@ -1,10 +1,9 @@
 //! Chooses the per-origin digests to announce, and compares those that arrive.
 //!
-//! Members find lost counts (*rows*) by comparing digests. A digest is the row count and hash of
-//! the counts of one *origin* (run of a member) in an *epoch group* (one limiter and epoch). A
-//! member sends its own digests only after all published rows, so without loss they match even for
-//! hot keys. A mismatch means that rows were lost, delayed or rejected, and queues a repair.
-//! spec: rep-6
+//! Members find lost rows by comparing digests. A digest is the row count and hash of the counts of
+//! one origin in an epoch group. A member sends its own digests only after all published rows, so
+//! without loss they match even for hot keys. A mismatch means that rows were lost, delayed or
+//! rejected, and queues a repair. spec: rep-6
 //!
 //! Digests are announced in three ways:
 //!
@@ -20,9 +19,8 @@
 //! because its whole digests (see `entropy`) cover every origin. Nor does it announce unreachable
 //! peers, because forwarded updates route around broken links.
 //!
-//! A *link* is the state for one peer. An epoch (time bucket) is *lasting* if it is needed for
-//! longer than one keepalive interval. Other epochs would be over before a repair could help, so
-//! their digests are neither sent nor compared.
+//! An epoch is *lasting* if it is needed for longer than one keepalive interval. Other epochs would
+//! be over before a repair could help, so their digests are neither sent nor compared.
 // defines: dis-10
 
 use gabion_wire::{Digest, Origin, Scope};

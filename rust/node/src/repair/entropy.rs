@@ -1,12 +1,12 @@
 //! Anti-entropy for forwarding: random pairs of members compare their counts and repair the
 //! differences.
 //!
-//! With *forwarding*, counts (*rows*) spread through random peers instead of going directly to
-//! every member. That misses a few members with each update, and a member gets the rows of one
-//! *origin* (run of a member) from many peers. So the members compare *whole digests*: a row count
-//! and a hash, which cover all origins in an epoch group (one limiter and epoch). Twice a second, a
-//! member sends its next 16 to a random peer. On a mismatch, the peer queues a repair and replies
-//! once with its own digest, so both sides converge. spec: dis-6
+//! With *forwarding*, rows spread through random peers instead of going directly to every member.
+//! That misses a few members with each update, and a member gets the rows of one origin from many
+//! peers. So the members compare *whole digests*: a row count and a hash, which cover all origins
+//! in an epoch group. Twice a second, a member sends its next 16 to a random peer. On a mismatch,
+//! the peer queues a repair and replies once with its own digest, so both sides converge.
+//! spec: dis-6
 //!
 //! In a repair, the member sends a hash for each partition of the keys. The peer queues that
 //! request as a *job*, and replies with the rows of the partitions that differ.
@@ -17,9 +17,7 @@
 //! the store is full. Repairs start in order of arrival, and a repair from a peer with fewer rows
 //! is not retried. A starting member requests all whole digests from three peers in turn.
 //!
-//! A *link* is the state for one peer, and a *cell* holds all origins' counts of one key in an
-//! epoch group. A *packet* is a numbered batch of encoded rows, which `Forwarding` queues for a
-//! link. The origin `ALL` marks a repair or job as covering all origins.
+//! The origin `ALL` marks a repair or job as covering all origins.
 // defines: dis-8
 
 use gabion_rule::RuleIdx;

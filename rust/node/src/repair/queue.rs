@@ -1,16 +1,15 @@
 //! Schedules repairs: which run, when each sends its next request, and when it ends.
 //! spec: rep-8, rep-9
 //!
-//! A *digest* is a hash of the counts (*rows*) of one limiter, epoch and *origin* (run of a
-//! member). A repair fetches from one peer the rows behind a digest that did not match. It splits
-//! the keys into partitions of about 64 rows, and requests them in batches. Replies have no end
-//! marker, so a batch counts as finished when its rows stop arriving.
+//! A digest is a hash of the rows of one limiter, epoch and origin. A repair fetches from one peer
+//! the rows behind a digest that did not match. It splits the keys into partitions of about 64
+//! rows, and requests them in batches. Replies have no end marker, so a batch counts as finished
+//! when its rows stop arriving.
 //!
 //! Only a few repairs run at once. Every peer may hold the rows of a third member, so those are
 //! fetched from one peer at a time; otherwise a joining member would get each row from all of them.
 //!
-//! A *link* is the state for one peer. A *whole* repair, whose origin is `ALL`, covers the rows of
-//! every origin at once.
+//! A *whole* repair, whose origin is `ALL`, covers the rows of every origin at once.
 
 use gabion_wire::Origin;
 

@@ -1,9 +1,8 @@
 //! Adds repair traffic to a link's frames, and resets a link's repair state when the link changes.
 //!
-//! Repair recovers lost counts (*rows*). Members announce hashes of their counts (*digests*), a
-//! member whose digest differs sends a request, and the peer replies with the rows. A *link* is the
-//! state for one peer, and repair keeps a `Session` for each. An *origin* is one run of a member. A
-//! *whole* digest covers all origins, and is used when members forward rows through random peers.
+//! Repair recovers lost rows. Members announce hashes of their counts (digests), a member whose
+//! digest differs sends a request, and the peer replies with the rows. A *whole* digest covers all
+//! origins, and is used when members forward rows through random peers.
 //!
 //! A frame is first collected in a [`Plan`], which tracks the space that is left. Each `plan_*`
 //! method adds one kind of content:

@@ -1,9 +1,9 @@
 //! The data that digest repair keeps between frames.
 //!
-//! Repair recovers lost counts (*rows*). Members announce *digests*, which are hashes of the counts
-//! of an *origin* (one run of a member). A member whose digest differs splits the keys into
-//! *partitions*, and sends a sum of row hashes for each. The peer replies with the rows of the
-//! partitions whose sums differ from its own. The sibling modules hold the logic.
+//! Repair recovers lost rows. Members announce digests, which are hashes of the counts of an
+//! origin. A member whose digest differs splits the keys into *partitions*, and sends a sum of row
+//! hashes for each. The peer replies with the rows of the partitions whose sums differ from its
+//! own. The sibling modules hold the logic.
 //!
 //! Lists of digests and replies to requests can be far longer than a frame, so each has a cursor
 //! from which the next frame continues. A cursor names an epoch group (the cells of one limiter and

@@ -1,12 +1,12 @@
 //! Holds back non-urgent rows under heavy load, so that more hits share one update.
 //!
-//! A *row* is this member's count for one key and epoch, and is named by the id of its *cell* in
-//! the store. It is *urgent* once it has as many unpublished hits as one member may hold back,
-//! which is its share of the rule's *error budget*. Other (*cold*) rows normally wait for a flush
-//! within the heartbeat, 500 ms by default. When so many keys change that the flush comes early,
-//! most rows carry a single hit. Such a flush therefore *defers* the rows of rules that only count.
-//! They reach every member within 1.75 s, or within the heartbeat once this member has no more
-//! hits. A deferred row still becomes urgent as any other does (see `emit`).
+//! A row is this member's count for one key and epoch, and is named by the id of its cell in the
+//! store. It is *urgent* once it has as many unpublished hits as one member may hold back, which is
+//! its share of the rule's *error budget*. Other (*cold*) rows normally wait for a flush within the
+//! heartbeat, 500 ms by default. When so many keys change that the flush comes early, most rows
+//! carry a single hit. Such a flush therefore *defers* the rows of rules that only count. They
+//! reach every member within 1.75 s, or within the heartbeat once this member has no more hits. A
+//! deferred row still becomes urgent as any other does (see `emit`).
 //!
 //! These rows are never deferred:
 //!
@@ -16,10 +16,7 @@
 //!   runtime names the other rules with [`Deferred::allow`].
 //! - Any row if the heartbeat is not the default, or with forwarding.
 //!
-//! An *epoch* is one time bucket, and a token bucket's epochs are called *intervals*. An *epoch
-//! group* holds the cells of one limiter and epoch. A cell's `own` is the local count, and
-//! `emitted` the count that was last published. The *bound* is the member's estimate of how many
-//! hits the cluster may admit beyond a limit.
+//! A cell's `own` is the local count, and `emitted` the count that was last published.
 // defines: rep-27
 
 use std::collections::{BTreeSet, VecDeque};

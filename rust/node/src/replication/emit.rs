@@ -37,14 +37,14 @@
 //! hit, or when remote counts end that condition. A quiet member sends such hits at once
 //! (*eagerly*), within a budget of 10 frames a second and a burst of 32.
 //!
-//! In the code, a row is a *cell* of the store, in the *epoch group* of its limiter and epoch (time
-//! bucket). The cell's `own` is the local count, and `emitted` the count that was last published.
-//! Its flags `URGENT` and `COLD` say in which queues it waits. The node calls `queue` when a local
-//! count rises, and `emit_due` as time passes.
+//! In the code, a row is a cell of the store, in the epoch group of its limiter and epoch. The
+//! cell's `own` is the local count, and `emitted` the count that was last published. Its flags
+//! `URGENT` and `COLD` say in which queues it waits. The node calls `queue` when a local count
+//! rises, and `emit_due` as time passes.
 //!
-//! Published rows go to the *dirty log*, from which each peer's connection (*link*) sends. With
-//! *forwarding* they go instead to a few random peers, which pass them on. A token bucket's epochs
-//! are called *intervals*. Its usage is its *debt*, the tokens that are spent and not yet refilled.
+//! Published rows go to the dirty log, from which each peer's connection (link) sends. With
+//! *forwarding* they go instead to a few random peers, which pass them on. A token bucket's usage
+//! is its *debt*, the tokens that are spent and not yet refilled.
 // defines: rep-3, rep-18
 
 use crate::api::LimiterSpec;

@@ -1,9 +1,9 @@
 //! The dirty log: a ring buffer of cell ids, in the order in which their counts were published.
 //!
-//! A *cell* holds one key's counts in one *epoch*, a fixed interval of time, and a *row* is this
-//! member's count in it. When a changed row is released for sending (*published*), its cell's id is
-//! appended here. That costs the same however many peers there are, since each peer's *link* reads
-//! the log at its own pace.
+//! A cell holds one key's counts in one epoch, a fixed interval of time, and a row is this member's
+//! count in it. When a changed row is released for sending (*published*), its cell's id is appended
+//! here. That costs the same however many peers there are, since each peer's link reads the log at
+//! its own pace.
 //!
 //! All links share one log, and each link has its own cursor. The log's size comes from
 //! `Tunables::dirty_log_entries`, which is 2^20 by default. An entry holds no count, so a link

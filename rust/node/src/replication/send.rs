@@ -1,8 +1,7 @@
 //! Fills a link's frames with what its peer lacks, and queues the content of lost frames again.
 //!
-//! A *link* is the state for one peer, and a *row* is one count. The *dirty log* lists this
-//! member's changed rows by the id of their *cell* in the store, and each link reads it with its
-//! own cursor. A *snapshot* is a bulk copy of all counts, for a peer that is catching up.
+//! The dirty log lists this member's changed rows by the id of their cell in the store, and each
+//! link reads it with its own cursor.
 //!
 //! A frame is first collected in a [`Plan`], which tracks the space that is left. Each `plan_*`
 //! method adds one kind of content, and advances the link's cursor for it:
@@ -15,11 +14,8 @@
 //! Frames are never retransmitted as they were. A loss rewinds a cursor or queues a range of the
 //! log, so the next frame carries the current counts.
 //!
-//! An *origin* is one run of a member, and an *epoch group* holds the cells of one limiter and
-//! epoch (time bucket). A *register* is a replicated setting, and has a log and a cursor of its
-//! own. A *tombstone* is a register that cancels or moves counts, or bans a key. A *digest list*
-//! has hashes of this member's counts, from which the peer finds and requests the rows that it
-//! lacks.
+//! A *digest list* has hashes of this member's counts, from which the peer finds and requests the
+//! rows that it lacks.
 
 use crate::context::Context;
 use crate::denials::DenialLog;

@@ -2,10 +2,8 @@
 //! that peer's catch-up or this member's hand-over. spec: rep-15
 //!
 //! A member that joins requests such a *snapshot*, so that it need not fetch every count by repair.
-//! A member that leaves sends one unasked (a *hand-over*), so that no count is lost with it. An
-//! *origin* is one run of a member, and a *row* is one origin's count in a *cell*, the store's
-//! record for one key and epoch. Rows merge by maximum, so the store need not be frozen during the
-//! walk.
+//! A member that leaves sends one unasked (a *hand-over*), so that no count is lost with it. Rows
+//! merge by maximum, so the store need not be frozen during the walk.
 //!
 //! The sender walks the cell store by id and emits ordinary rows, paced by the link's limit on
 //! frames in flight. Rows of a lost frame are queued again. The cost grows with the counts held,

@@ -1,13 +1,12 @@
 //! What one link has sent to its peer, and what it has yet to send.
 //!
-//! A link is the state for one peer, and a *row* is one count. What must be sent is listed in logs
+//! A link is the state for one peer, and a row is one count. What must be sent is listed in logs
 //! that all links share, so a link's state is mostly cursors: in the dirty log of this member's
 //! published rows, in the log of registers (replicated settings, such as resets), and in the log of
 //! denied keys. A position in the dirty log is unacknowledged if it is at or after the cursor, in a
 //! frame in flight, or in a lost range that waits to be resent.
 //!
 //! `Tx` is the link's record of its frames in flight, and `head` is the end of the dirty log.
-//! *Repair* is the slower way to recover rows, in which members compare hashes of their counts.
 
 use std::collections::VecDeque;
 

@@ -2,8 +2,8 @@
 //! over-admission bound. spec: bnd-4
 //!
 //! The bound estimates how many hits the cluster may admit beyond a limit, and grows with the age
-//! of the oldest update that a peer lacks. That age is read from the update's position in the
-//! *dirty log*, the list of this member's published counts (*rows*).
+//! of the oldest update that a peer lacks. That age is read from the update's position in the dirty
+//! log, the list of this member's published rows.
 //!
 //! A row that is published again before its ack is sent only from its later position in the dirty
 //! log. Until that position is acknowledged, the peer's data is still as old as the earlier one. If

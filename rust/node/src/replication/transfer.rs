@@ -11,9 +11,8 @@
 //! too, which is likely to stay longest. It then waits for the acks for half its shutdown time, at
 //! most 5 s, and gives up on a peer after three retransmissions.
 //!
-//! A *link* is the state for one peer, and a *row* is one count. A peer is *caught up* if neither
-//! side lacks counts from before the link came up. Counts *can be shared* with a peer if frames
-//! pass in both directions and it hashes keys with the same secret.
+//! A peer is *caught up* if neither side lacks counts from before the link came up. Counts *can be
+//! shared* with a peer if frames pass in both directions and it hashes keys with the same secret.
 // defines: rep-17
 
 use gabion_wire::Status;

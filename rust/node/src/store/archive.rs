@@ -16,13 +16,11 @@
 //!
 //! Epochs that count for ten minutes or less are never compacted, since they soon expire anyway.
 //!
-//! The store has a *cell* for each key's counts in one *epoch* (time bucket), and an *epoch group*
-//! for the cells of one limiter and epoch. A token bucket's epochs are called *intervals*. An
-//! *incarnation* is the number of one run, and a *dated* one sorts by its start time, which makes
+//! An incarnation is the number of one run, and a *dated* one sorts by its start time, which makes
 //! ranges possible.
 //!
 //! A cell has this member's count (`own`), and a linked list (*chain*) of *chunks* with two remote
-//! counts each. An epoch group has a *digest* (row count and hash) of each remote origin's counts,
+//! counts each. An epoch group has a digest (row count and hash) of each remote origin's counts,
 //! with the origin's role.
 //!
 //! Using the larger count can undercount by at most the archive, until the window ends. That

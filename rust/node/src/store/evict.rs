@@ -1,7 +1,7 @@
 //! Makes space for a new count when the store's pool of cells or of chunks is full.
 //!
-//! The store holds the replicated counts. A *cell* is the record of one key in one epoch, and its
-//! *chunks* hold the counts of remote *origins* (runs of other members). All rules draw both from
+//! The store holds the replicated counts. A cell is the record of one key in one epoch, and its
+//! *chunks* hold the counts of remote origins (runs of other members). All rules draw both from
 //! shared pools of a fixed size, and each insertion calls `ensure_capacity` first.
 //!
 //! Space is taken in this order:
@@ -23,9 +23,9 @@
 //!
 //! Eviction can cause an undercount, but never a double count.
 //!
-//! Each epoch group has a running *digest* (hash) of each origin's counts. Members compare those,
-//! and *repair* an epoch group by fetching the counts that differ. An epoch group is `lossy` once
-//! it has refused or evicted a count.
+//! Each epoch group has a running digest (hash) of each origin's counts. Members compare those, and
+//! *repair* an epoch group by fetching the counts that differ. An epoch group is `lossy` once it
+//! has refused or evicted a count.
 // defines: rep-13
 
 use gabion_admit::period::{FEW_HITS, Priority};

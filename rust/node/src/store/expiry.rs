@@ -1,9 +1,8 @@
 //! Drops epoch groups (the cells of one limiter and epoch) whose epoch is over, and frees their
 //! records in bounded batches, so that the end of a large epoch does not stall gossip. spec: time-5
 //!
-//! An *epoch* is one time bucket, and a *cell* holds one key's counts in it. The node calls
-//! `expire` periodically and `reclaim` until nothing is left. A full store also drops ended epochs
-//! early, through `drop_ended_group`.
+//! The node calls `expire` periodically and `reclaim` until nothing is left. A full store also
+//! drops ended epochs early, through `drop_ended_group`.
 //!
 //! An epoch has two deadlines: when it stops counting, and when it is dropped. The time between
 //! them is its *grace period*:
@@ -17,8 +16,7 @@
 //! of rules.
 //!
 //! A rule holds *quotas* if it lasts over a day or is a window whose keys have limits of their own.
-//! That gives it a higher priority in a full store. *Cluster time* is the clock on which the
-//! members agree.
+//! That gives it a higher priority in a full store.
 
 use gabion_admit::period::{DAY_NS, Periods};
 

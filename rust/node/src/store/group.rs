@@ -1,7 +1,6 @@
-//! An *epoch group*: the part of the store for one limiter and epoch, whose cells expire together.
+//! An epoch group: the part of the store for one limiter and epoch, whose cells expire together.
 //!
-//! The store holds every count that a member knows. An *epoch* is one time bucket of a limiter, and
-//! a *cell* holds one key's counts in it. A *row* is one origin's count of one key.
+//! The store holds every count that a member knows.
 //!
 //! An epoch group has the index from keys to cells, and a running digest for each origin (one run
 //! of a member) that has counts on it. A digest is a row count and a sum of row hashes, so it can

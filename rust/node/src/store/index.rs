@@ -1,6 +1,6 @@
 //! The index from keys to cell ids for one (limiter, epoch), using extendible hashing.
 //!
-//! A *cell* is the store's record of one key's counts. The index keeps only 4 bytes per word and no
+//! A cell is the store's record of one key's counts. The index keeps only 4 bytes per word and no
 //! keys, so each operation takes a `key_of` function that reads a key from its cell.
 //!
 //! Repair compares keys with a peer by *partition*, which is the set of keys with the same leading

@@ -1,12 +1,11 @@
 //! Remembers where the store has lost counts for lack of capacity. spec: bnd-13, use-6
 //!
-//! The store holds the replicated counts, by limiter and *epoch* (time bucket), in pools of a fixed
-//! size. When it must refuse or evict a count, two readers need to know. The reported
-//! over-admission bound allows for it until the lost counts would have expired. A usage export must
-//! say that its figures are incomplete, so the pump (which moves counts between the node and the
-//! counter table) takes each lost epoch and sets its *loss mark*: a reserved key that replicates
-//! like a count. The marks are also kept here, outside the pools, so that they reach the state file
-//! even when no cell is free.
+//! The store holds the replicated counts, by limiter and epoch, in pools of a fixed size. When it
+//! must refuse or evict a count, two readers need to know. The reported over-admission bound allows
+//! for it until the lost counts would have expired. A usage export must say that its figures are
+//! incomplete, so the pump (which moves counts between the node and the counter table) takes each
+//! lost epoch and sets its *loss mark*: a reserved key that replicates like a count. The marks are
+//! also kept here, outside the pools, so that they reach the state file even when no cell is free.
 
 use gabion_wire::Origin;
 

@@ -1,8 +1,8 @@
 //! Brings the cells of a batch of keys into the CPU's caches.
 //!
-//! The store can hold millions of *cells*, each with one key's counts in one epoch and a linked
-//! list of *chunks* for the counts of other members. The node calls these methods just before it
-//! works through a batch, such as the counts of a received frame. They affect only speed.
+//! The store can hold millions of cells, each with one key's counts in one epoch and a linked list
+//! of *chunks* for the counts of other members. The node calls these methods just before it works
+//! through a batch, such as the counts of a received frame. They affect only speed.
 //!
 //! Finding a key's counts is a chain of cache misses: its index word, its cell, then each chunk.
 //! The chains of different keys are independent, so taking one step for all keys before the next

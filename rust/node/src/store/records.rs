@@ -1,9 +1,9 @@
 //! The store's two kinds of record.
 //!
 //! The store holds every count that a member knows, for up to millions of keys, so these records
-//! are as small as possible. An *epoch* is one time bucket of a limiter.
+//! are as small as possible.
 //!
-//! A *cell* holds one key's local count in one epoch. The counts of remote origins (runs of other
+//! A cell holds one key's local count in one epoch. The counts of remote origins (runs of other
 //! members) hang off it in a linked list of *chunks*, its *chain*. Both kinds live in pools and
 //! refer to each other by id, which takes half the space of a pointer.
 

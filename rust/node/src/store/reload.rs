@@ -1,8 +1,8 @@
 //! Applies a configuration reload to the store, without moving a cell.
 //!
-//! The store holds the replicated counts, with a *cell* for each key and epoch (time bucket). It
-//! names a limiter by its index in the configuration, and a reload can change both those indexes
-//! and the store's capacities.
+//! The store holds the replicated counts, with a cell for each key and epoch. It names a limiter by
+//! its index in the configuration, and a reload can change both those indexes and the store's
+//! capacities.
 //!
 //! Cells refer to their limiter only through their epoch group (the cells of one limiter and
 //! epoch). So a reload drops the epoch groups that no longer apply, and changes the limiter's index

@@ -4,8 +4,8 @@
 //! right at once if it returns. Such a limiter gets spare epoch groups (one holds the cells of one
 //! epoch), and gives them up when a configured limiter needs one.
 //!
-//! An *epoch* is one time bucket, and a *cell* holds one key's counts in it. A retained limiter has
-//! `UNLISTED` in place of the hash of its settings (`digest`), as a local limiter has.
+//! A retained limiter has `UNLISTED` in place of the hash of its settings (`digest`), as a local
+//! limiter has.
 
 use super::Cells;
 use crate::api::LimiterSpec;

@@ -4,17 +4,14 @@
 //! others. A *claim* is what a request asks of that owner, which answers with a [`Ruling`]. If it
 //! does not answer in time, the claim *lapses*, and local counts decide. Every claim finally gets
 //! an [`Ending`], which tells the owner whether its hits were charged. A request's `Lifecycle`
-//! keeps these steps in `Claims`, and the adapter passes the endings to the gossip thread (the
-//! *driver*).
+//! keeps these steps in `Claims`, and the adapter passes the endings to the driver.
 //!
 //! A rule that charges by the response's status, such as one for failed logins, charges nothing
 //! while its requests (*attempts*) run. The owner limits them by its grants. Without the owner, the
 //! counter alone would admit any number of attempts at once. So each member also counts its own
 //! attempts, as *slots* in the table that otherwise serves concurrency limits. spec: exa-16
 //!
-//! A claim's `Hold` says how long its grant lasts: until the decision, or while the request runs. A
-//! `Batch` has one *check* for each rule that applies to the request, and a *preview* finds their
-//! verdicts without charging.
+//! A claim's `Hold` says how long its grant lasts: until the decision, or while the request runs.
 
 use std::collections::BTreeSet;
 

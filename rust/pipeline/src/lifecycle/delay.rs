@@ -7,8 +7,7 @@
 //! previewed against all its rules beforehand. spec: que-14
 //!
 //! An adapter calls `delay_first` after it has selected the request's rules into a `Batch`, and
-//! before `Lifecycle::begin`. A *slot* is what a request holds under a concurrency limit, and a
-//! *preview* finds the verdicts without charging anything.
+//! before `Lifecycle::begin`.
 
 use gabion_rule::{Counted, Holds};
 

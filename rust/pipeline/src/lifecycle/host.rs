@@ -1,13 +1,12 @@
 //! What a request's [life cycle](super::Lifecycle) needs of its adapter.
 //!
-//! The *adapter* is nginx, Envoy, gabiond or the library, and the life cycle follows one request
+//! The adapter is nginx, Envoy, gabiond or the library, and the life cycle follows one request
 //! through waits, its response and its final charge. A request can outlive a reload, so a life
 //! cycle keeps no reference to rules or tables. Each step gets a [`Host`] instead, which has the
 //! present ones. A reload can also renumber the rules, so the host's [`Catalog`] finds a rule again
 //! from a [`Part`]: the counter name, key, hits and limit that the request has kept.
 //!
-//! A *check* is one rule as it applies to a request. Under an *exact* rule, one member (the key's
-//! *owner*) grants the quota to all others.
+//! Under an *exact* rule, one member (the key's *owner*) grants the quota to all others.
 //!
 //! Several methods serve nginx alone. A worker that a reload has replaced goes on serving its
 //! requests, but cannot load the new rules, and may have lost its counters to a new zone.

@@ -8,9 +8,6 @@
 //! places. Before the wait, [`too_late`] finds a request that could not be served within its
 //! timeout, and so is denied at once. After the wait, [`is_lacking`] finds a request that has its
 //! grant but still does not fit the local counter, and so waits again. spec: que-10
-//!
-//! A *check* is one rule that applies to the request, and a batch of checks is *previewed* when it
-//! has verdicts but has not been charged.
 
 use gabion_admit::exact::Claim;
 use gabion_admit::queue::Place;

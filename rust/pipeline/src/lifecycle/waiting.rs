@@ -2,8 +2,8 @@
 //!
 //! A rule with a queue lets a request wait for a concurrency *slot* or for quota, instead of
 //! denying it. One member, a key's *owner*, serves the key's queue for the whole cluster, whatever
-//! the rule's pace. The request reaches the owner through the gossip thread (the *driver*).
-//! [`Lifecycle::begin`] comes here when the request arrives, and again after each wait:
+//! the rule's pace. The request reaches the owner through the driver. [`Lifecycle::begin`] comes
+//! here when the request arrives, and again after each wait:
 //!
 //! 1. [`Lifecycle::enter`] denies a request that no wait could help. It takes the request's slots
 //!    at once (*seats* it) if no rule is exact, the slots of all members leave room, and nobody

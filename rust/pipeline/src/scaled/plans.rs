@@ -1,9 +1,9 @@
 //! Keeps the hits that a key owes when its plan changes.
 //!
 //! Under a token bucket with tiers, a key's *plan* is its rate, which changes when a customer
-//! upgrades, for example. A *row* is one bucket in the counter table, and its *debt* is what has
-//! been spent and not refilled. The bucket counts *parts* of its burst, and the plan's *scale* is
-//! the parts that one hit takes, so a larger plan has a smaller scale. A debt in parts thus means
+//! upgrades, for example. A row is one bucket in the counter table, and its *debt* is what has been
+//! spent and not refilled. The bucket counts *parts* of its burst, and the plan's *scale* is the
+//! parts that one hit takes, so a larger plan has a smaller scale. A debt in parts thus means
 //! nothing under another plan. The parent module calls `Plans::of` and `begin` before it charges a
 //! request, and `conclude` afterwards.
 //!

@@ -1,7 +1,7 @@
 //! Keeps a token bucket's debt over a change to wider intervals, as after a reload to a lower rate.
 //!
 //! Members compute a bucket's *debt* (the tokens spent and not yet refilled) by *replaying* a
-//! history of all their hits. That history is kept in 16 *intervals*, whose width follows the time
+//! history of all their hits. That history is kept in 16 intervals, whose width follows the time
 //! that the bucket takes to refill. After a change to a lower rate, the narrow intervals that
 //! caused a debt expire long before it is paid. A *checkpoint* (a recorded lower bound on the debt)
 //! can replace them, but is not enough. A checkpoint belongs to an interval, and a replay applies

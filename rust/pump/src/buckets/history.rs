@@ -1,15 +1,14 @@
 //! Replays one token bucket key's history into its row, and writes the checkpoints that the history
 //! needs.
 //!
-//! Requests decide by the *debt* (tokens spent and not yet refilled) in a key's *row* of the
-//! counter table. To include the hits of other members, the gossip thread *replays* the key's
-//! history whenever the row or the history has changed: it recomputes the debt, and raises the row
-//! to it.
+//! Requests decide by the *debt* (tokens spent and not yet refilled) in a key's row of the counter
+//! table. To include the hits of other members, the gossip thread *replays* the key's history
+//! whenever the row or the history has changed: it recomputes the debt, and raises the row to it.
 //!
-//! The history is all members' hits, grouped in *intervals*, of which 16 are kept. Local hits join
-//! it when they are passed (*announced*) to the gossip node. A *checkpoint* is a further record, a
-//! lower bound on the debt after all hits up to the end of its interval. Checkpoints merge by
-//! maximum, so several members can write the same one. One is written
+//! The history is all members' hits, grouped in intervals, of which 16 are kept. Local hits join it
+//! when they are announced to the gossip node. A *checkpoint* is a further record, a lower bound on
+//! the debt after all hits up to the end of its interval. Checkpoints merge by maximum, so several
+//! members can write the same one. One is written
 //!
 //! - when a row owes more than its history shows ([`Buckets::replay_key`]), which keys with refunds
 //!   work out differently ([`Buckets::add_to_refunded_debt`]),

@@ -1,10 +1,9 @@
 //! Presents several counter tables to the pump as one.
 //!
-//! The *pump* moves counts between the table's rows and the gossip node. nginx has one table per
+//! The pump moves counts between the table's rows and the gossip node. nginx has one table per
 //! shared memory *zone*, but one pump and one node serve all of them. [`Joined`] numbers their
 //! rules and their rows consecutively: with tables of 2 and 3 rules, rule 3 is the second table's
-//! rule 1. The *scrub*, the pump's periodic scan, visits them as one sequence of row positions
-//! (*lines*).
+//! rule 1. The *scrub*, the pump's periodic scan, visits them as one sequence of lines.
 //!
 //! Each run of the pump reads a limited number of changed (*dirty*) rows. Each table gets an equal
 //! part of that budget, and may use what the others leave, so a busy zone cannot starve a quiet

@@ -16,7 +16,7 @@
 //! spec: slt-12
 //!
 //! A lease has one *part* for each rule that it holds something of. A part names its rule by an id
-//! that is the same on every member, and the node calls a rule a *limiter*.
+//! that is the same on every member, and the node calls a rule a limiter.
 //!
 //! # Choosing an heir
 //!

@@ -3,7 +3,7 @@
 //! Under `pace: exact` one member, the key's *owner*, grants its quota to all others. A *claim* is
 //! one request's ask for that quota. The protocol is in the gossip node, and reads the counter
 //! table through the [`Books`] trait, which [`TableBooks`] implements. Before it answers,
-//! `TableBooks` brings the key's *row* of the table up to date with all that the node knows. The
+//! `TableBooks` brings the key's row of the table up to date with all that the node knows. The
 //! trait's last methods give the protocol the concurrency slots that requests in flight hold.
 //!
 //! A member that returns a grant *reports* the hits that it has charged. Gossip brings the same
@@ -18,10 +18,7 @@
 //! Reports go into the table only, so each replicated count keeps one writer. Every value written
 //! is a lower bound that the table merges by maximum, so no hit counts twice. spec: exa-8
 //!
-//! A *counter* is a rule's name on the wire and a key. The *pump* moves counts between the table
-//! and the node, and a *replay* computes a token bucket's debt (the tokens that are spent and not
-//! yet refilled) from its replicated history. One hit is `1 << tick_shift` *ticks* of a bucket's
-//! clock.
+//! A *counter* is a rule's name on the wire and a key.
 
 use std::collections::{BTreeMap, VecDeque};
 

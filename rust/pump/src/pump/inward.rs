@@ -1,18 +1,16 @@
 //! Moves remote totals from the gossip node into the table.
 //!
-//! A *remote total* is the sum of all peers' counts for one key and epoch (time bucket). The node
-//! reports each change as an effect, and the pump writes the new total into the key's row, where
-//! decisions add it to the local count. The total that is written also includes the key's *base*,
-//! which is this member's hits from rows that were evicted, and leaves out the hits that a reset
-//! has forgiven. A token bucket has a history instead of totals, and is passed to
-//! [`crate::buckets`].
+//! A remote total is the sum of all peers' counts for one key and epoch. The node reports each
+//! change as an effect, and the pump writes the new total into the key's row, where decisions add
+//! it to the local count. The total that is written also includes the key's *base*, which is this
+//! member's hits from rows that were evicted, and leaves out the hits that a reset has forgiven. A
+//! token bucket has a history instead of totals, and is passed to [`crate::buckets`].
 //!
 //! The gossip thread runs this in each turn of the pump. If a key has no row, because no request
 //! here has used it, `Pump::claim` decides whether it is worth one.
 //!
-//! To *publish* a total is to write it into the table. An epoch is *live* while it counts towards
-//! the limit. A row *keeps* the live epochs, and in some fixed windows also the previous period,
-//! for usage exports.
+//! An epoch is *live* while it counts towards the limit. A row *keeps* the live epochs, and in some
+//! fixed windows also the previous period, for usage exports.
 
 use gabion_node::{Effect, Interval, LOSS_MARK, Node};
 use gabion_rule::{Key, RuleIdx};

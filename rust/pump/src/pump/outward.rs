@@ -1,17 +1,17 @@
 //! Moves local counts from the table's rows into the gossip node, which is called *announcing*
 //! them.
 //!
-//! Requests count their hits in one *row* per key, with one count per *epoch* (time bucket of a
-//! window). The *pump* runs on the gossip thread and collects the changed (*dirty*) rows in each
-//! turn. For each epoch of such a row, it announces the absolute value `base + row count`. The node
-//! ignores decreases, so announcing a row twice is harmless.
+//! Requests count their hits in one row per key, with one count per epoch. The pump runs on the
+//! gossip thread and collects the changed (*dirty*) rows in each turn. For each epoch of such a
+//! row, it announces the absolute value `base + row count`. The node ignores decreases, so
+//! announcing a row twice is harmless.
 //!
 //! # Bases
 //!
 //! The table can evict a key's row, and the key's next row starts at zero. The *base* is the part
 //! of the key's local count that the table no longer holds. When a key newly *claims* a row, the
 //! count that was announced for it becomes the base, in each live epoch. Each claim raises the
-//! row's *generation*. So the pump recognises a new claim because that position of the table held
+//! row's generation. So the pump recognises a new claim because that position of the table held
 //! another (generation, key) at its last visit, or was empty in the first pass over the table.
 //!
 //! The base is also written to the row, as part of the remote total. Decisions therefore see `row

@@ -1,9 +1,8 @@
 //! Gives a running pump, its node and its grants the rules and the table of a reload.
 //!
-//! The *pump* moves counts between the counter table and the gossip *node*, and `Grants` has the
-//! requests that wait under exact limits. All three refer to a rule (a *limiter*, to the node) by
-//! its position, which a reload can change. The gossip thread (the *driver*) calls `Pump::reload`
-//! between two of its turns.
+//! The pump moves counts between the counter table and the gossip node, and `Grants` has the
+//! requests that wait under exact limits. All three refer to a rule (a limiter, to the node) by its
+//! position, which a reload can change. The driver calls `Pump::reload` between two of its turns.
 //!
 //! gabiond, the Envoy module and the library change their rules inside the running node. nginx
 //! replaces its workers instead, so there a reload restarts gossip over the same shared memory, and

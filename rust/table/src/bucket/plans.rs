@@ -13,12 +13,9 @@
 //! Both are ordinary rows of the bucket, so they drain, migrate, replicate and are saved in step
 //! with the debt that they describe. spec: bkt-15 to bkt-17
 //!
-//! A row *owes* its debt, the tokens that are spent and not yet refilled. The *driver* is the
-//! gossip thread, which replicates only the hits that a row has recorded, not its debt.
+//! A row *owes* its debt, the tokens that are spent and not yet refilled.
 //!
-//! The table is a set-associative cache, in which a `Sub` describes one rule's rows. A lookup
-//! compares a key's fingerprint with the *tags* of the rows in its sets. A row stores its debt in
-//! *ticks*, and one part is `1 << tick_shift` ticks.
+//! A row stores its debt in *ticks*, and one part is `1 << tick_shift` ticks.
 
 use gabion_rule::own_limits::buckets::{KeyPlan, SEED_HITS, family, seed_of};
 use gabion_rule::{Key, RuleIdx};

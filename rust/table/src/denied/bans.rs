@@ -9,9 +9,9 @@
 //! one wins, and a lifting is a later ban of length 0. `credible` ignores a word that starts over a
 //! minute in the future. spec: ban-2 to ban-5
 //!
-//! A `Subject` is a key with the hash of its rule. Each has a *row* in the lock-free table of the
+//! A `Subject` is a key with the hash of its rule. Each has a row in the lock-free table of the
 //! parent module. Workers call `ban` and `strike` for requests, the admin API calls `lift`, and the
-//! *driver* (the gossip thread) calls `merge_ban`.
+//! driver calls `merge_ban`.
 
 use gabion_rule::denied::Dated;
 

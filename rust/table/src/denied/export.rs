@@ -5,9 +5,8 @@
 //! peers just list it. The driver takes a bounded number of rows at a time, and a cursor that wraps
 //! gives every row its turn.
 //!
-//! The *driver* is the gossip thread. A word of a bitmap has the marks of 64 rows, and a cursor is
-//! the number of such a word. `AT_ANY_URGENT` is a flag that spares the scan while no row is
-//! urgent.
+//! A word of a bitmap has the marks of 64 rows, and a cursor is the number of such a word.
+//! `AT_ANY_URGENT` is a flag that spares the scan while no row is urgent.
 
 use gabion_rule::denied::{Dated, Denials};
 

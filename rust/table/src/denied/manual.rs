@@ -11,8 +11,7 @@
 //!
 //! To *claim* is to find or take a row. A key may use 16 rows, or *ways*, in each of two sets, of
 //! which 12 are set aside for rules with `ban`. A `Dated` word packs a term, and its `value` is the
-//! length in seconds. `credible` ignores a term that starts implausibly far in the future. A
-//! *sealed* text is encrypted.
+//! length in seconds. `credible` ignores a term that starts implausibly far in the future.
 
 use gabion_rule::Key;
 use gabion_rule::denied::{Dated, Scope};

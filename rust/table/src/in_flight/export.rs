@@ -1,8 +1,8 @@
-//! The side of the slot table that the *driver* (the gossip thread) uses: it finds the weights that
-//! peers need, and stores theirs.
+//! The side of the slot table that the driver uses: it finds the weights that peers need, and
+//! stores theirs.
 //!
 //! A request in flight holds a *weight* on a key, such as 1 under a concurrency limit. The table
-//! has *rows* of weights by the key's *id*, and can consist of several *parts* (see `overflow`).
+//! has rows of weights by the key's *id*, and can consist of several *parts* (see `overflow`).
 //!
 //! A member sends each peer its weight of a key, the *gauge*. Near the limit it does so at every
 //! change ([`SlotTable::urgent_ids`]). A key is near when this member's weight, times twice the
@@ -13,11 +13,11 @@
 //!
 //! The driver can also *watch* a key for which requests wait, and sleep until its slots change.
 //!
-//! Flags in a row's *head* word record all this. `CHANGED` means that the weight changed after it
-//! was last sent, `PUBLISHED` that peers have a weight for it, and `SEEN` that it has had weight
-//! since the previous round. A `REMOTE` row has the peers' weight, and a `PRIVATE` row is never
-//! sent. `NEAR` marks a key near its limit, `WATCHED` a watched one, and `PENDING` a row that is
-//! being given to a new id.
+//! Flags in a row's head word record all this. `CHANGED` means that the weight changed after it was
+//! last sent, `PUBLISHED` that peers have a weight for it, and `SEEN` that it has had weight since
+//! the previous round. A `REMOTE` row has the peers' weight, and a `PRIVATE` row is never sent.
+//! `NEAR` marks a key near its limit, `WATCHED` a watched one, and `PENDING` a row that is being
+//! given to a new id.
 //!
 //! Rows are grouped into *sets* of eight, and two bitmaps spare the driver a scan of them all.
 //! `occupied` has a bit for each set that may be in use, and `urgent` for each set with a change

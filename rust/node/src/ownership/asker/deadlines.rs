@@ -20,7 +20,7 @@
 //! *witnesses* here, since they stand in for the silent owner. A request for a slot can wait up to
 //! the maximum instead.
 //!
-//! A member's *view* is the set of members that it takes for owners. The *adapter*, which received
+//! A member's *view* is the set of members that it takes for owners. The adapter, which received
 //! the request, runs apart from this code. If it gets no answer at all, it lapses by itself after
 //! twice the usual wait.
 // defines: exa-9

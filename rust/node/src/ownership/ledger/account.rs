@@ -2,9 +2,8 @@
 //!
 //! Under an exact limit, one member *owns* each key. Other members send it an *ask* for the hits of
 //! each request, and an ask that is accepted becomes a *grant*, which holds those hits until its
-//! member releases it. A *slot* is what a request in flight holds under a concurrency limit. The
-//! ledger keeps an `Account` for each counter with asks or grants, and calls `answer` when
-//! something has changed.
+//! member releases it. The ledger keeps an `Account` for each counter with asks or grants, and
+//! calls `answer` when something has changed.
 //!
 //! An ask fits if its hits, the hits of all open grants, and (for a slot) the slots in use are
 //! within what the charged hits have left. With a limit of 10, 6 hits charged and 3 granted, an ask

@@ -1,10 +1,9 @@
 //! Remembers what tenants' reservations have cost beyond their estimates, while they have no ask.
 //!
-//! A *reservation* holds an estimate of a request's cost until the real cost is known. A *tenant*
-//! is a group of requests with the same value of the rule's `fair_by`. The member that owns a key
-//! gets an *ask* for each queued request, and orders those in a *schedule*. Without this module, a
-//! tenant that sends one request at a time and underestimates each would be forgiven the difference
-//! every time.
+//! A *reservation* holds an estimate of a request's cost until the real cost is known. The member
+//! that owns a key gets an *ask* for each queued request, and orders those in a *schedule*. Without
+//! this module, a tenant that sends one request at a time and underestimates each would be forgiven
+//! the difference every time.
 //!
 //! A queue with `fair_by` serves tenants in turn by cost, but a reservation's real cost is known
 //! only after the response. The difference is the tenant's *balance*, which moves its next turn. A

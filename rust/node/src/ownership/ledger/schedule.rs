@@ -1,8 +1,7 @@
 //! The order in which an owner serves the asks from queues, for one key and limit.
 //!
-//! A key's *owner* is the member that grants its quota. An *ask* is a member's message that
-//! requests quota for one queued request. The schedule only orders the asks: the counter's account
-//! takes `first`, and grants it when it fits.
+//! The schedule only orders the asks: the counter's account takes `first`, and grants it when it
+//! fits.
 //!
 //! A request's *tenant* is 26 bits of the keyed hash of its value of `fair_by`. Requests without a
 //! value, and all under a rule without `fair_by`, have tenant 0. The owner serves the tenants in

@@ -2,8 +2,7 @@
 //! spec: que-3
 //!
 //! A *slot* is what a request in flight holds under a concurrency limit, and a *waiter* is a
-//! request that is queued for one. The key's *owner* is the member that decides which waiter is
-//! served next.
+//! request that is queued for one.
 //!
 //! Under a rule that is not exact, a request takes a free slot without asking anyone, so it could
 //! take the slot that a waiter is about to get. A member with waiters therefore sets a *mark* on
