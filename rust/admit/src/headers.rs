@@ -228,22 +228,18 @@ impl Text {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gabion_rule::{DescriptorSpec, RuleSpec};
+    use gabion_rule::{DescriptorConfig, RuleConfig};
 
     fn rule(name: &str, rate: &str, burst: Option<&str>) -> RuleText {
-        let spec = RuleSpec {
+        let config = RuleConfig {
             name: name.into(),
             domain: Some("nginx".into()),
-            descriptors: vec![DescriptorSpec {
-                key: b"k".to_vec(),
-                value: None,
-                ..DescriptorSpec::default()
-            }],
-            rate: Some(rate.into()),
-            burst: burst.map(str::to_owned),
-            ..RuleSpec::default()
+            descriptors: vec![DescriptorConfig::new("k")],
+            rate: Some(rate.parse().unwrap()),
+            burst: burst.map(|burst| burst.parse().unwrap()),
+            ..RuleConfig::default()
         };
-        RuleText::new(&spec.build().unwrap().0)
+        RuleText::new(&config.build(&[]).unwrap().0)
     }
 
     fn all(families: Families, shown: Shown, name: &str) -> Vec<String> {

@@ -168,23 +168,15 @@ fn rate_per_unit(rate: Rate) -> (u32, Unit) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gabion_rule::{DescriptorSpec, RuleSpec};
+    use gabion_rule::{DescriptorConfig, RuleConfig};
 
     fn shown(rate: &str, window: Option<&str>, burst: Option<&str>) -> (u32, Unit) {
-        let spec = RuleSpec {
-            name: "r".into(),
-            domain: Some("d".into()),
-            rate: Some(rate.into()),
-            window: window.map(str::to_owned),
-            burst: burst.map(str::to_owned),
-            descriptors: vec![DescriptorSpec {
-                key: b"k".to_vec(),
-                value: None,
-                ..DescriptorSpec::default()
-            }],
-            ..RuleSpec::default()
-        };
-        let shown = Shown::new(&spec.build().unwrap().0);
+        let mut options = vec![("name", "r"), ("domain", "d"), ("rate", rate)];
+        options.extend(window.map(|window| ("window", window)));
+        options.extend(burst.map(|burst| ("burst", burst)));
+        let mut config = RuleConfig::from_options(&options).unwrap();
+        config.descriptors.push(DescriptorConfig::new("k"));
+        let shown = Shown::new(&config.build(&[]).unwrap().0);
         (shown.requests_per_unit.unwrap(), shown.unit)
     }
 

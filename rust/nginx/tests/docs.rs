@@ -259,7 +259,8 @@ fn the_defaults_of_the_reference_are_those_of_the_code() {
 #[test]
 fn every_rule_setting_is_documented() {
     let words = section(DIRECTIVES, "`gabion_limit_rule`");
-    for setting in gabion_nginx::config::words::SETTINGS {
+    let options = gabion_rule::config::DIRECTIVE_OPTIONS.into_iter();
+    for setting in options.chain(gabion_nginx::config::words::OWN_SETTINGS) {
         let written =
             words.contains(&format!("`{setting}`")) || words.contains(&format!("`{setting}="));
         assert!(written, "{setting} is missing in: {words}");

@@ -12,12 +12,15 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::duration::DurationText;
 use crate::limits::{MAX_WINDOW_NS, MIN_BUCKET_NS, MIN_TOKEN_EPOCH_NS};
 use crate::rate::Rate;
 
 /// How the buckets of a window are summed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Sliding {
     /// The last `window / bucket` buckets, rounded up, including the current partial one. The
     /// oldest hits are forgotten up to one bucket early.

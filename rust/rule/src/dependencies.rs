@@ -22,6 +22,8 @@ use crate::attributes::{Attribute, Attributes, Derivation, LookupTable, Networks
 use crate::condition::Test;
 use crate::control::Flag;
 use crate::network::Prefixes;
+use crate::policy::export::one_line_values;
+use crate::policy::lookup::LookupConfig;
 use crate::price::{Kind, Price};
 use crate::rule::{Matching, Rule};
 use crate::{RuleIdx, RuleTable};
@@ -240,10 +242,13 @@ fn outline(derivation: Option<&Derivation>) -> String {
                 text += " in networks";
             }
             if let Some(source) = list.and_then(|list| list.source.as_ref()) {
-                for (key, value) in crate::policy::lookup::settings(source) {
-                    // `shown` leaves out the query, which can hold a signature.
-                    let value = if key == "url" { source.shown() } else { value };
-                    text += &format!(", {key} {value}");
+                for (key, value) in one_line_values(&LookupConfig::of_source(source)) {
+                    match key {
+                        "from" => {}
+                        // `shown` leaves out the query, which can hold a signature.
+                        "url" | "file" => text += &format!(", {key} {}", source.shown()),
+                        _ => text += &format!(", {key} {value}"),
+                    }
                 }
             }
             text

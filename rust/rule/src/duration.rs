@@ -34,8 +34,8 @@ const UNITS: [(&str, u64); 8] = [
 ];
 
 pub(crate) const CALENDAR_MONTH: &str = "calendar_month";
-/// The window of a `concurrency` rule, in its [`crate::RuleSpec`].
-pub(crate) const IN_FLIGHT: &str = "in_flight";
+/// The window of a `concurrency` rule.
+const IN_FLIGHT: &str = "in_flight";
 /// Windows that are not a length of time. Each is stored as a reserved number of nanoseconds.
 const NAMED: [(&str, u64); 2] = [
     (CALENDAR_MONTH, CALENDAR_MONTH_NS),

@@ -111,6 +111,14 @@ pub enum RuleError {
         /// The range, and what to do.
         why: String,
     },
+    /// A setting does not fit the rest of its rule or policy.
+    #[error("{why}")]
+    Invalid {
+        /// The key path of the setting, such as `charge.after`.
+        setting: &'static str,
+        /// What is wrong, and what to write.
+        why: String,
+    },
     /// The rate admits nothing at all.
     #[error(
         "{text} admits nothing; write mode=disabled to switch the rule off, mode=deny to deny all"
@@ -264,6 +272,13 @@ pub enum RuleError {
 }
 
 impl RuleError {
+    pub(crate) fn invalid(setting: &'static str, why: impl Into<String>) -> RuleError {
+        RuleError::Invalid {
+            setting,
+            why: why.into(),
+        }
+    }
+
     /// The setting that the error is about, so that a reader can point at it; empty when it is
     /// about the rule as a whole.
     pub fn setting(&self) -> &'static str {
@@ -272,6 +287,7 @@ impl RuleError {
             | RuleError::Malformed { setting, .. }
             | RuleError::UnknownWord { setting, .. }
             | RuleError::OutOfRange { setting, .. }
+            | RuleError::Invalid { setting, .. }
             | RuleError::NeverSeen { setting, .. } => setting,
             RuleError::ZeroRate { .. } => "rate",
             RuleError::LimitBelowOne { .. } | RuleError::LimitTooLarge { .. } => "rate",

@@ -12,8 +12,8 @@
 //!
 //! A rule passes through these forms:
 //!
-//! 1. [`policy`] reads a file, or nginx reads a directive, into a [`RuleSpec`] of unchecked text.
-//! 2. [`RuleSpec::build`] validates the text and gives a [`Rule`].
+//! 1. [`policy`] reads a file, or nginx reads a directive, into a [`RuleConfig`].
+//! 2. [`RuleConfig::build`] checks how its options combine, and gives a [`Rule`].
 //! 3. [`RuleTable`] checks the rules against each other, indexes them, and compiles each into a
 //!    *step* and each domain into a *program*. Requests read only that table.
 
@@ -27,6 +27,7 @@ mod bindings;
 pub mod blocked_proxies;
 mod canonical;
 mod condition;
+pub mod config;
 mod conflicts;
 mod control;
 pub mod cost;
@@ -53,7 +54,6 @@ pub mod network;
 pub mod normal_form;
 pub mod notify;
 pub mod on_off;
-pub mod options;
 mod overdraft;
 mod override_unit;
 pub mod overrides;
@@ -74,12 +74,12 @@ mod rule;
 mod scalar;
 pub mod secret;
 pub mod shared_ban;
-mod spec;
 mod step;
 mod table;
 mod tier;
 
 pub use condition::{Alternative, Clause, Test};
+pub use config::{DescriptorConfig, RuleConfig};
 pub use control::{
     Flag, Order, Orders, Share, ShareError, Switch, applied, concerns, flag_name, limiter_name,
 };
@@ -106,6 +106,5 @@ pub use rule::{
     Algorithm, DescriptorPattern, Fallback, Matching, Mode, Rule, Sliding, ValuePattern,
 };
 pub use scalar::{parse_bool, parse_size_bytes, strip_bom};
-pub use spec::{DescriptorSpec, RuleSpec, TiersSpec};
 pub use table::{RuleIdx, RuleTable};
 pub use tier::{ChargeAfter, Tier, Tiers};

@@ -3,6 +3,7 @@
 //! Field names are validated so that they need no quoting and cannot shadow a built-in field.
 
 use arrayvec::ArrayVec;
+use serde::{Deserialize, Serialize};
 
 use crate::duration::shorten;
 use crate::error::RuleError;
@@ -37,11 +38,17 @@ const BUILT_IN_FIELDS: [&str; 15] = [
 /// letters, digits, `_`, `-` or `.`. The option changes no verdict, so it is in neither the
 /// identity of the rule's counters nor the digest by which members compare their settings.
 // defines: pol-21
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
 pub struct LogLine {
     /// The message. `None` selects the adapter's default.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
     /// The attributes to log, before the built-in fields.
+    #[serde(
+        deserialize_with = "crate::config::parse::names",
+        skip_serializing_if = "Vec::is_empty"
+    )]
     pub fields: Vec<String>,
 }
 
@@ -128,7 +135,7 @@ limits:
     #[test]
     fn present_attributes_are_logged_in_the_order_listed() {
         let read = parse_limits("p.yaml", RULES).unwrap();
-        let printed = parse_limits("p.yaml", &policy_to_yaml(&read)).unwrap();
+        let printed = parse_limits("p.yaml", &policy_to_yaml(&read).unwrap()).unwrap();
         let lines = |policy: &Policy| {
             let rules = policy.rules.iter();
             rules.map(|rule| rule.log.clone()).collect::<Vec<_>>()

@@ -10,11 +10,11 @@
 //! the rule's counters, so all members of a cluster must choose it alike. A rule's *tiers*, the
 //! limits that an attribute selects, share its counters and so its unit.
 
+use crate::config::nominal_ns;
 use crate::error::RuleError;
 use crate::limits::IN_FLIGHT_NS;
 use crate::rate::Rate;
 use crate::rule::{Mode, Rule};
-use crate::spec::nominal_ns;
 
 /// The most units in a limit beyond 32 bits. The rest of a counter is for hits that are recorded
 /// past the limit (overdrafts), and for hits that are refunded, which do not lower a count.

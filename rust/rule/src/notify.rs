@@ -123,7 +123,7 @@ mod tests {
             ("[]", &[]),
         ] {
             let text = policy(&format!("rate: 9r/d\n  notify: {written}"));
-            let printed = policy_to_yaml(&parse_limits("p.yaml", &text).unwrap());
+            let printed = policy_to_yaml(&parse_limits("p.yaml", &text).unwrap()).unwrap();
             for text in [text, printed] {
                 let found = table(&text).notify(0).unwrap_or_default();
                 assert_eq!(Vec::from_iter(found.iter()), expected, "{text}");

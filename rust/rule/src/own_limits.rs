@@ -34,13 +34,13 @@ use super::lists;
 use super::price::Weight;
 use crate::attributes::list::BARE_VALUE;
 use crate::attributes::{Attribute, Attributes, Derivation, Found};
+use crate::config::nominal_ns;
 use crate::duration::shorten;
 use crate::error::RuleError;
 use crate::meter::{UNITS_MAX, limit_of};
 use crate::rate::Rate;
 use crate::request::Values;
 use crate::rule::{Algorithm, Rule};
-use crate::spec::nominal_ns;
 use crate::table::{RuleIdx, RuleTable};
 use crate::tier::{UNLIMITED, UNLIMITED_HITS};
 
@@ -145,7 +145,9 @@ impl Basis {
         if !self.is_concurrency() {
             return Rate::parse_or_count(text, per_ns);
         }
-        let slots: u32 = text.parse().map_err(|_| crate::options::not_slots(text))?;
+        let slots: u32 = text
+            .parse()
+            .map_err(|_| crate::config::parse::not_slots(text))?;
         Ok(Rate {
             hits: slots.into(),
             per_ns,

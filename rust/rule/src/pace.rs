@@ -5,15 +5,6 @@
 //! asking the key's owner, and `strict` by giving each member a fixed share of the limit.
 // spec: pace-1
 
-use crate::algorithm::Algorithm;
-use crate::error::RuleError;
-
-/// The smallest share of the limit that a strict rule may leave each member. A share is the limit
-/// divided by the members and rounded down, so with small shares much of the limit would go unused.
-const HITS_PER_MEMBER_MIN: u64 = 4;
-/// The largest value of `members`.
-const MEMBERS_MAX: u32 = 65_535;
-
 /// How the members share a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub enum Pace {
@@ -36,9 +27,6 @@ pub enum Pace {
 }
 
 impl Pace {
-    /// The values of `pace`.
-    pub const WORDS: [&'static str; 3] = ["fast", "exact", "strict"];
-
     /// The value as written in a configuration.
     pub fn word(self) -> &'static str {
         match self {
@@ -69,85 +57,4 @@ impl Pace {
             Pace::Fast | Pace::Exact => None,
         }
     }
-}
-
-/// Combines `pace`, which must be absent or one of [`Pace::WORDS`], with `members`. `members_text`
-/// is that option as written, for errors, and `members` is its parsed value.
-///
-/// The default is `fast`. Only `strict` divides the limit into a fixed number of shares, so it
-/// requires `members` (1 to 65,535), and the other paces reject that option. [`check_pace`] checks
-/// the pace against the rest of the rule.
-// defines: rule-33
-pub(crate) fn pace_of(
-    pace: Option<&str>,
-    members_text: Option<&String>,
-    members: Option<u32>,
-) -> Result<Pace, RuleError> {
-    match (pace, members_text) {
-        (Some("strict"), None) => Err(RuleError::Missing {
-            setting: "members",
-            hint: "how many members share the limit, like members=4; pace=strict needs it",
-        }),
-        (Some("strict"), Some(text)) => match members {
-            Some(members) if members <= MEMBERS_MAX => Ok(Pace::Strict {
-                members,
-                place: None,
-            }),
-            _ => Err(RuleError::OutOfRange {
-                setting: "members",
-                text: text.clone(),
-                why: format!("it must be 1 to {MEMBERS_MAX}"),
-            }),
-        },
-        (_, Some(_)) => Err(RuleError::Conflict {
-            first: "pace",
-            second: "members",
-            why: "only pace=strict has a fixed number of members; leave members= out",
-        }),
-        (Some("exact"), None) => Ok(Pace::Exact),
-        _ => Ok(Pace::Fast),
-    }
-}
-
-/// Rejects settings that are incompatible with `strict`.
-///
-/// It divides the one limit of a window among the members, so it excludes `burst` and tiers, and
-/// needs at least [`HITS_PER_MEMBER_MIN`] hits for each member.
-///
-/// `algorithm` is `None` if the rule's limit is invalid, which is reported elsewhere.
-pub(crate) fn check_pace(
-    pace: Pace,
-    has_burst: bool,
-    has_tiers: bool,
-    algorithm: Option<&Algorithm>,
-) -> Option<RuleError> {
-    let members = pace.members()?;
-    if has_burst {
-        return Some(RuleError::Conflict {
-            first: "burst",
-            second: "pace",
-            why: "a token bucket has no window to share; use pace=exact or fast",
-        });
-    }
-    if has_tiers {
-        return Some(RuleError::Conflict {
-            first: "tiers",
-            second: "pace",
-            why: "a strict rule has one limit to divide; use pace=fast or exact, \
-                  or a rule per tier",
-        });
-    }
-    let limit = u64::from(algorithm?.limit());
-    let least = HITS_PER_MEMBER_MIN * u64::from(members);
-    if limit >= least {
-        return None;
-    }
-    Some(RuleError::OutOfRange {
-        setting: "members",
-        text: members.to_string(),
-        why: format!(
-            "a strict rule needs {HITS_PER_MEMBER_MIN} hits per member, {least} in total, \
-             but its limit is {limit}; raise the rate or the window, or use pace=exact"
-        ),
-    })
 }

@@ -22,15 +22,15 @@ mod weight;
 
 use std::fmt;
 
-pub(crate) use read::{check_weights, read};
+pub(crate) use read::check_weights;
 pub use weight::Weight;
 
 use super::cost;
 use crate::attributes::{AttributeRef, Derivation, LookupTable};
 use crate::error::RuleError;
-use crate::policy::print::scalar;
 use crate::request::Values;
 use crate::rule::{Matching, Rule};
+use crate::scalar::quoted_if_needed;
 use crate::table::{RuleIdx, RuleTable};
 
 /// One of a rule's two prices.
@@ -164,8 +164,12 @@ impl fmt::Display for Price {
             return write!(f, "{hits}");
         }
         let terms = self.terms().iter().map(|term| match &term.factor {
-            Factor::Fixed(weight) => format!("{}: {weight}", scalar(&term.attribute)),
-            Factor::Lookup(name) => format!("{}: {}", scalar(&term.attribute), scalar(name)),
+            Factor::Fixed(weight) => format!("{}: {weight}", quoted_if_needed(&term.attribute)),
+            Factor::Lookup(name) => format!(
+                "{}: {}",
+                quoted_if_needed(&term.attribute),
+                quoted_if_needed(name)
+            ),
         });
         write!(f, "{{{}}}", Vec::from_iter(terms).join(", "))
     }

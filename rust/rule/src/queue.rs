@@ -1,6 +1,6 @@
 //! The option `queue`, under which a request waits for a slot or for quota instead of being denied.
 //!
-//! The waiting itself happens in other crates. This module parses and validates the option, ranks a
+//! The waiting itself happens in other crates. This module validates the option, ranks a
 //! request's queues so that every member takes them in the same order, and finds a request's
 //! *tenant*: the value of `fair_by`, among whose values a queue takes turns.
 //!
@@ -10,7 +10,7 @@
 
 use crate::attributes::value::Values;
 use crate::bindings::UNBOUND;
-use crate::duration::{parse_duration_ns, shorten};
+use crate::duration::shorten;
 use crate::error::RuleError;
 use crate::identity::CounterIdentity;
 use crate::key::KeyHasher;
@@ -25,7 +25,6 @@ pub const SIZE_MAX: u32 = 10_000;
 pub(crate) const TIMEOUT_DEFAULT_NS: u64 = 60_000_000_000;
 /// The longest `timeout`.
 pub const TIMEOUT_MAX_NS: u64 = 3_600_000_000_000;
-const TIMEOUT_RANGE_NS: std::ops::RangeInclusive<u64> = 1_000_000..=TIMEOUT_MAX_NS;
 
 /// How requests wait for a slot or for quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -196,36 +195,7 @@ pub fn rules(table: &RuleTable) -> impl Iterator<Item = (RuleIdx, u64)> + '_ {
     all.filter_map(|rule| Some((rule, name(table, rule)?)))
 }
 
-pub(crate) fn parse_size(text: &str) -> Result<u32, RuleError> {
-    let size = text.trim().parse().ok().filter(|size| *size <= SIZE_MAX);
-    size.ok_or_else(|| RuleError::Malformed {
-        setting: "queue",
-        text: shorten(text),
-        why: "it is not a number of waiting requests".to_owned(),
-        hint: "a whole number up to 10000",
-    })
-}
-
-pub(crate) fn parse_timeout(text: &str) -> Result<u64, RuleError> {
-    let timeout_ns = parse_duration_ns("queue_timeout", text)?;
-    if TIMEOUT_RANGE_NS.contains(&timeout_ns) {
-        return Ok(timeout_ns);
-    }
-    Err(RuleError::OutOfRange {
-        setting: "queue_timeout",
-        text: shorten(text),
-        why: "it is 1ms to 1h".to_owned(),
-    })
-}
-
-pub(crate) fn parse_fair_by(text: &str) -> Result<String, RuleError> {
-    if text.is_empty() {
-        return Err(bad_fair_by("queue_fair_by", text, "it is empty"));
-    }
-    Ok(text.to_owned())
-}
-
-fn bad_fair_by(setting: &'static str, text: &str, why: &str) -> RuleError {
+pub(crate) fn bad_fair_by(setting: &'static str, text: &str, why: &str) -> RuleError {
     RuleError::Malformed {
         setting,
         text: shorten(text),

@@ -1,15 +1,12 @@
-//! The section `events` of a policy, which names the webhook to which events are posted.
+//! The webhook to which events are posted.
 //!
-//! This module reads and prints the section. A webhook's URL often holds a secret, so errors and
-//! `Debug` show at most its scheme, host and port.
-// spec: evt-7
+//! A webhook's URL often holds a secret, so errors and `Debug` show at most its scheme, host and
+//! port.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use crate::policy::lookup::{read_path, url_problem};
-use crate::policy::print::scalar;
-use crate::policy::{MapReader, Problems};
+use crate::policy::lookup::url_problem;
 
 /// A server that takes events.
 #[derive(Clone, PartialEq, Eq)]
@@ -46,35 +43,6 @@ impl Receiver {
             None => &self.url,
         }
     }
-
-    /// Reads the section, if the document has it. Relative paths start at its directory.
-    pub(crate) fn read(document: &mut MapReader<'_, '_>, problems: &Problems) -> Option<Receiver> {
-        let mut map = document.map("events")?;
-        let policy = problems.place(map.pos()).file;
-        let base = Path::new(&*policy).parent().unwrap_or(Path::new(""));
-        let token_file = read_path(&mut map, "token_file", base);
-        let ca_file = read_path(&mut map, "ca_file", base);
-        let receiver = map.required_text("url").map(str::trim).map(Receiver::new);
-        if let Some(Err(problem)) = receiver {
-            map.problem("url", problem);
-        }
-        map.finish();
-        Some(Receiver {
-            token_file,
-            ca_file,
-            ..receiver?.ok()?
-        })
-    }
-
-    pub(crate) fn to_yaml(&self) -> String {
-        let mut out = format!("events:\n  url: {}\n", scalar(&self.url));
-        for (key, path) in [("token_file", &self.token_file), ("ca_file", &self.ca_file)] {
-            if let Some(path) = path {
-                out += &format!("  {key}: {}\n", scalar(&path.display().to_string()));
-            }
-        }
-        out
-    }
 }
 
 impl fmt::Debug for Receiver {
@@ -85,7 +53,8 @@ impl fmt::Debug for Receiver {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::path::Path;
+
     use crate::policy::{parse_limits, policy_to_yaml};
 
     #[test]
@@ -95,7 +64,7 @@ mod tests {
         let receiver = read.receiver.as_ref().unwrap();
         assert_eq!(receiver.token_file.as_deref(), Some(Path::new("/etc/t")));
         assert_eq!(format!("{receiver:?}"), "Receiver(https://a.test:8)");
-        let again = parse_limits("p.yaml", &policy_to_yaml(&read)).unwrap();
+        let again = parse_limits("p.yaml", &policy_to_yaml(&read).unwrap()).unwrap();
         assert_eq!(again.receiver.as_ref(), Some(receiver));
     }
 

@@ -34,19 +34,19 @@
 
 use crate::attributes::{Attribute, Attributes, Derivation, Glob, Networks};
 use crate::condition::{Alternative, Clause, Test};
-use crate::denial::Denial;
+use crate::config::patterns::TrustedProxies;
+use crate::config::{DescriptorConfig, ModeWord, RuleConfig};
 use crate::duration::shorten;
 use crate::error::{Place, RuleError};
 use crate::log_line::LogLine;
 use crate::policy::Policy;
-use crate::policy::attributes::read_networks;
 use crate::policy::error::PolicyError;
 use crate::policy::reader::{MapReader, Problems};
 use crate::policy::toml;
+use crate::policy::values::{Entries, Number};
 use crate::policy::yaml::{Node, nearest};
-use crate::rule::{Matching, Mode, Rule};
+use crate::rule::{Matching, Rule};
 use crate::scalar::is_digits;
-use crate::spec::{DescriptorSpec, RuleSpec};
 
 /// The domain of the rules.
 pub const DOMAIN: &str = "registry";
@@ -62,7 +62,7 @@ const KEYS: [&str; 5] = [
 
 const DEFAULT_GLOBAL_RPS: &str = "500";
 const DEFAULT_PER_IP_RPS: &str = "50";
-const DEFAULT_BURST: u64 = 100;
+const DEFAULT_BURST: u32 = 100;
 
 const MESSAGE: &str = "rate limit exceeded";
 const JSON: &str = "application/json";
@@ -123,12 +123,12 @@ fn block<'d>(root: &'d Node, problems: &Problems) -> Option<(&'d Node, &'static 
     None
 }
 
-/// The block's settings. The rates and the burst are in the text form that a rule takes.
+/// The block's settings. The rates are in the text form that a rule takes.
 struct Block {
     enabled: bool,
     global: String,
     per_ip: String,
-    burst: String,
+    burst: u32,
     /// Whether the file sets `burst`. If not, an error about the burst is reported at the rate.
     burst_is_written: bool,
     place: Place,
@@ -142,7 +142,7 @@ fn read(map: &mut MapReader<'_, '_>, text: &str, problems: &Problems) -> Option<
     let plain_per_ip = check_unquoted(map, text, "per_ip_rps", DEFAULT_PER_IP_RPS);
     let plain_burst = check_unquoted(map, text, "burst", &DEFAULT_BURST.to_string());
     let enabled = if plain_enabled {
-        map.bool("enabled")
+        map.value("enabled")
     } else {
         None
     };
@@ -157,20 +157,21 @@ fn read(map: &mut MapReader<'_, '_>, text: &str, problems: &Problems) -> Option<
         None
     };
     let burst = if plain_burst {
-        map.u64_in("burst", 1..=u64::from(u32::MAX))
+        map.value::<Number<1, { u32::MAX as u64 }>>("burst")
+            .and_then(|burst| u32::try_from(burst.0).ok())
     } else {
         None
     };
-    let trusted = read_networks(map, "trusted_proxies", problems);
+    let trusted = map.value::<TrustedProxies>("trusted_proxies");
     let block = Block {
         enabled: enabled.unwrap_or(true),
         global: global?,
         per_ip: per_ip?,
-        burst: burst.unwrap_or(DEFAULT_BURST).to_string(),
+        burst: burst.unwrap_or(DEFAULT_BURST),
         burst_is_written: burst.is_some(),
         place: problems.place(map.pos()),
     };
-    let attributes = attributes(trusted?, &block);
+    let attributes = attributes(trusted.unwrap_or_default().0, &block);
     let rules = rules(&block, map);
     let attributes = match attributes {
         Ok(attributes) => attributes,
@@ -297,10 +298,11 @@ fn rules(block: &Block, map: &MapReader<'_, '_>) -> Option<Vec<Rule>> {
     ];
     let mut rules = Vec::with_capacity(parts.len());
     for (name, key, per_ip, paths) in parts {
-        let built = spec(block, name, per_ip, paths).and_then(|spec| match spec.build_all() {
-            Ok((rule, _)) => Ok(rule),
-            Err(mut errors) => Err(errors.swap_remove(0)),
-        });
+        let built =
+            rule_config(block, name, per_ip, paths).and_then(|config| match config.build(&[]) {
+                Ok((rule, _)) => Ok(rule),
+                Err(mut errors) => Err(errors.swap_remove(0)),
+            });
         match built {
             Ok(rule) => rules.push(rule),
             Err(error) if paths == api => {
@@ -314,7 +316,12 @@ fn rules(block: &Block, map: &MapReader<'_, '_>) -> Option<Vec<Rule>> {
     (rules.len() == parts.len()).then_some(rules)
 }
 
-fn spec(block: &Block, name: &str, per_ip: bool, paths: &[&str]) -> Result<RuleSpec, RuleError> {
+fn rule_config(
+    block: &Block,
+    name: &str,
+    per_ip: bool,
+    paths: &[&str],
+) -> Result<RuleConfig, RuleError> {
     let patterns = paths
         .iter()
         .map(|path| Glob::parse("only_if", path.as_bytes()));
@@ -322,45 +329,38 @@ fn spec(block: &Block, name: &str, per_ip: bool, paths: &[&str]) -> Result<RuleS
         key: b"path".to_vec(),
         test: Test::Like(patterns.collect::<Result<_, _>>()?),
     };
-    let client = DescriptorSpec {
-        key: CLIENT.as_bytes().to_vec(),
-        ..DescriptorSpec::default()
-    };
+    let client = DescriptorConfig::new(CLIENT);
     let rate = if per_ip { &block.per_ip } else { &block.global };
-    let mut spec = RuleSpec {
+    let mut config = RuleConfig {
         name: name.to_owned(),
         domain: Some(DOMAIN.to_owned()),
-        matching: Some(Matching::Request.word().to_owned()),
+        matching: Some(Matching::Request),
         descriptors: if per_ip { vec![client] } else { Vec::new() },
         only_if: vec![Alternative {
             clauses: vec![clause],
         }],
-        denial: Some(denial(paths.contains(&"/v2/*"))?),
+        raw_body: Some(ADMIN_BODY.to_owned()),
+        raw_body_type: Some(JSON.to_owned()),
         log: Some(LogLine {
             message: Some(MESSAGE.to_owned()),
             fields: vec![CLIENT.to_owned(), "path".to_owned()],
         }),
         place: Some(block.place.clone()),
-        ..RuleSpec::default()
+        ..RuleConfig::default()
     };
+    if paths.contains(&"/v2/*") {
+        let (name, value) = API_HEADER;
+        config.raw_body = Some(API_BODY.to_owned());
+        config.raw_headers = Some(Entries(vec![(name.to_owned(), value.to_owned())]));
+    }
     if block.enabled {
-        spec.rate = Some(rate.clone());
-        spec.burst = Some(block.burst.clone());
+        config.rate = Some(rate.parse()?);
+        config.burst = Some(block.burst);
     } else {
         // A disabled rule uses neither rate nor burst, so both are omitted.
-        spec.mode = Some(Mode::Disabled.word().to_owned());
+        config.mode = Some(ModeWord::Disabled);
     }
-    Ok(spec)
-}
-
-fn denial(api: bool) -> Result<Denial, RuleError> {
-    if !api {
-        return Denial::new(ADMIN_BODY, Some(JSON));
-    }
-    let mut denial = Denial::new(API_BODY, Some(JSON))?;
-    let (name, value) = API_HEADER;
-    denial.add_header(name, value)?;
-    Ok(denial)
+    Ok(config)
 }
 
 #[cfg(test)]

@@ -9,14 +9,16 @@
 //! A *flag* is a switch that operators set at run time. A rule's *tiers* give it other limits by
 //! the value of an attribute, and with `limit_from` an attribute's value is itself the limit.
 //!
-//! A [`Rule`] made by [`crate::RuleSpec::build`] has been validated on its own; conflicts between
-//! rules are checked later. [`Rule::to_spec`] gives the settings that build it again. Parsing is in
-//! `rate`, `duration` and `spec`.
+//! A [`Rule`] made by [`crate::RuleConfig::build`] has been validated on its own. Conflicts between
+//! rules are checked when their table is built.
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 pub use crate::algorithm::{Algorithm, Sliding};
 use crate::condition::{Alternative, Clause, Shown};
+use crate::config::TiersConfig;
 use crate::control::{Switch, flag_name, limiter_name};
 use crate::denial::Denial;
 use crate::duration::DurationText;
@@ -26,11 +28,11 @@ use crate::log_line::LogLine;
 use crate::notify::Thresholds;
 use crate::overdraft::Overdraft;
 use crate::pace::Pace;
-use crate::policy::print::scalar;
 use crate::price::{self, Price};
 use crate::queue::{self, Queue};
 use crate::rate::Rate;
 use crate::reference::entry::Entry;
+use crate::scalar::quoted_if_needed;
 use crate::tier::{ChargeAfter, Tier, Tiers};
 
 /// What a rule does with its verdict.
@@ -59,7 +61,7 @@ pub enum Mode {
 }
 
 /// The mode keyword for a dry run whose verdicts are reported in response metadata.
-pub(crate) const QUOTA: &str = "quota";
+const QUOTA: &str = "quota";
 
 impl Mode {
     /// The configuration keyword.
@@ -80,7 +82,8 @@ impl Mode {
 }
 
 /// How a rule is matched against descriptors.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Matching {
     /// The default. The rule matches a descriptor of its domain that has the same keys, in any
     /// order, if every value matches. Every rule that matches applies, in configuration order, with
@@ -452,10 +455,14 @@ impl Rule {
             write!(f, " except_if({})", Shown(&self.except_if))?;
         }
         // `limit_from` is stored with the tiers, but is shown on its own.
-        if let Some(tiers) = self.listed_tiers() {
-            write!(f, " tiers({}:", String::from_utf8_lossy(&tiers.by))?;
-            for (value, rate) in &tiers.rates {
-                write!(f, " {}={rate}", String::from_utf8_lossy(value))?;
+        if let Some(tiers) = self
+            .tiers
+            .as_ref()
+            .and_then(|tiers| TiersConfig::of(tiers, self))
+        {
+            write!(f, " tiers({}:", tiers.by)?;
+            for (value, rate) in &tiers.rates.0 {
+                write!(f, " {value}={rate}")?;
             }
             f.write_str(")")?;
         }
@@ -509,7 +516,7 @@ impl Rule {
             )?;
         }
         if let Some(name) = &self.queue_fair_by {
-            write!(f, " queue_fair_by={}", scalar(name))?;
+            write!(f, " queue_fair_by={}", quoted_if_needed(name))?;
         }
         if self.reserve {
             f.write_str(" reserve")?;
@@ -535,10 +542,10 @@ impl Rule {
         if let Some(entry) = self.reference
             && entry != Entry::default()
         {
-            write!(f, " reference={}", scalar(&entry.to_string()))?;
+            write!(f, " reference={}", quoted_if_needed(&entry.to_string()))?;
         }
         if let Some(metadata) = &self.metadata {
-            write!(f, " metadata={}", scalar(metadata))?;
+            write!(f, " metadata={}", quoted_if_needed(metadata))?;
         }
         for (kind, price) in price::all(self) {
             write!(f, " {}={price}", kind.key())?;

@@ -1,5 +1,7 @@
 //! Parses numbers, sizes and booleans, and suggests spellings, for every configuration format.
 
+use std::fmt::Write as _;
+
 /// Removes a leading UTF-8 byte-order mark, which some editors add to text files.
 pub fn strip_bom(text: &str) -> &str {
     text.strip_prefix('\u{feff}').unwrap_or(text)
@@ -96,4 +98,35 @@ pub fn nearest<'w>(text: &str, words: impl IntoIterator<Item = &'w str>) -> Opti
         .filter(|(distance, word)| *distance <= (word.len().max(3) / 3))
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, word)| word)
+}
+
+/// Formats a YAML scalar, in double quotes unless it is unambiguous without them.
+///
+/// The keywords are quoted because other YAML readers take them for null or booleans. Outside
+/// ASCII, only letters and digits are printed as they are, so that invisible characters and line
+/// separators are escaped.
+///
+/// The digest of a rule with a price hashes this text, so the text must not change.
+pub(crate) fn quoted_if_needed(text: &str) -> String {
+    let keywords = ["null", "true", "false", "yes", "no", "on", "off", "y", "n"];
+    let is_bare = text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '/' | '.'));
+    if is_bare && !keywords.contains(&text.to_ascii_lowercase().as_str()) {
+        return text.to_owned();
+    }
+    let mut out = String::from("\"");
+    for c in text.chars() {
+        match c {
+            '"' | '\\' => out.extend(['\\', c]),
+            ' '..='~' => out.push(c),
+            _ if c.is_control() || !c.is_alphanumeric() => {
+                let _ = write!(out, "\\U{:08x}", u32::from(c));
+            }
+            _ => out.push(c),
+        }
+    }
+    out.push('"');
+    out
 }

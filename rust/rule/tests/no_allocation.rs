@@ -8,8 +8,8 @@ use gabion_rule::attributes::{AttributeRef, Found, Resolver};
 use gabion_rule::policy::parse_limits;
 use gabion_rule::reference::{Options, SourceFile, read};
 use gabion_rule::{
-    Aside, Context, DescriptorSpec, Entries, FlagStates, KeyHasher, Matches, Matching, Rule,
-    RuleSpec, RuleTable, Scan,
+    Aside, Context, DescriptorConfig, Entries, FlagStates, KeyHasher, Matches, Matching, Rule,
+    RuleConfig, RuleTable, Scan,
 };
 
 thread_local! {
@@ -57,21 +57,19 @@ fn allocations_of(work: impl FnOnce()) -> u64 {
 fn rule(name: String, entries: &[(&str, &str)]) -> Rule {
     let descriptors = entries
         .iter()
-        .map(|(key, value)| DescriptorSpec {
-            key: key.as_bytes().to_vec(),
-            value: Some(value.as_bytes().to_vec()),
-            ..DescriptorSpec::default()
+        .map(|(key, value)| DescriptorConfig {
+            value: Some((*value).to_owned()),
+            ..DescriptorConfig::new(*key)
         })
         .collect();
-    let (domain, rate) = (Some("d".to_owned()), Some("10r/s".to_owned()));
-    RuleSpec {
+    RuleConfig {
         name,
-        domain,
-        rate,
+        domain: Some("d".to_owned()),
+        rate: Some("10r/s".parse().expect("a rate")),
         descriptors,
-        ..RuleSpec::default()
+        ..RuleConfig::default()
     }
-    .build()
+    .build(&[])
     .expect("a valid rule")
     .0
 }

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use gabion_observe::masking::masked_description;
+use gabion_rule::config::differences;
 use gabion_rule::dependencies::Comparison;
-use gabion_rule::options::differences;
 use gabion_rule::{Rule, RuleTable};
 use gabion_support::prose::listed;
 

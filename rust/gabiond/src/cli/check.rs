@@ -73,7 +73,7 @@ impl Check {
         crate::xds::Subscription::from_env(process)?;
         let checked = file.or(directory).unwrap_or(Path::new("environment"));
         // Expanded rules are shown as written, without this member's defaults.
-        let expanded = self.expand.then(|| expand(&config));
+        let expanded = self.expand.then(|| expand(&config)).transpose()?;
         let Prepared { config, memory, .. } = prepare(config, checked)?;
         if let Some(old) = self.diff.as_deref() {
             let before = if old.is_dir() {
@@ -215,7 +215,7 @@ fn prepare(config: Config, path: &Path) -> Result<Prepared, String> {
         .map_err(|error| format!("{}: storage.table_bytes: {error}", path.display()))
 }
 
-fn expand(config: &Config) -> String {
+fn expand(config: &Config) -> Result<String, String> {
     policy_to_yaml(&Policy {
         receiver: config.rules.receiver().cloned(),
         attributes: config.attributes.clone(),

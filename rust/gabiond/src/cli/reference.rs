@@ -41,6 +41,6 @@ impl Import {
             .chain(policy_notices)
             .map(|note| format!("# note: {}\n", note.replace(char::is_control, " ")))
             .collect();
-        Ok(notes + &policy_to_yaml(&found.policy))
+        Ok(notes + &policy_to_yaml(&found.policy)?)
     }
 }

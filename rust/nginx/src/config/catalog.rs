@@ -400,7 +400,7 @@ fn check_costs(
 
 /// A rule's file and line, for errors that are found after parsing.
 fn location_suffix(words: &RuleWords) -> String {
-    let place = words.spec.place.as_ref();
+    let place = words.config.place.as_ref();
     place.map_or(String::new(), |place| format!(" (rule at {place})"))
 }
 
@@ -424,10 +424,10 @@ fn bind_all(settings: &Settings, notices: &mut Vec<String>) -> Result<Vec<Bound>
     // A directive that has the name of a rule in the file, and sets no limit (it is `bare`), only
     // adds bindings and conditions to that rule.
     let (for_file, declared_here): (Vec<_>, Vec<_>) = settings.rules.iter().partition(|words| {
-        let Some(&domain) = in_file.get(&words.spec.name) else {
+        let Some(&domain) = in_file.get(&words.config.name) else {
             return false;
         };
-        let named = words.spec.domain.as_ref();
+        let named = words.config.domain.as_ref();
         words.bare && named.is_none_or(|named| named == domain)
     });
     let count = declared_here.len() + settings.file_rules.len();
@@ -439,7 +439,7 @@ fn bind_all(settings: &Settings, notices: &mut Vec<String>) -> Result<Vec<Bound>
     let for_file: BTreeMap<_, _> = for_file
         .into_iter()
         .rev()
-        .map(|w| (&w.spec.name, w))
+        .map(|w| (&w.config.name, w))
         .collect();
     let mut rules = Vec::with_capacity(count);
     for words in declared_here {
@@ -479,7 +479,7 @@ fn build_rule(
     settings: &Settings,
     notices: &mut Vec<String>,
 ) -> Result<Rule, ConfError> {
-    let name = &words.spec.name;
+    let name = &words.config.name;
     if words.bindings.is_empty() {
         let in_file = settings.file_rules.iter().map(|rule| &*rule.name);
         let hint = match nearest(name, in_file) {
@@ -491,9 +491,11 @@ fn build_rule(
         let why = format!("{why}{hint}{}", location_suffix(words));
         return Err(ConfError::new(DIRECTIVE, name, why));
     }
-    let mut spec = words.spec.clone();
-    spec.domain.get_or_insert_with(|| DOMAIN_DEFAULT.to_owned());
-    let (rule, rule_notices) = spec.build_all().map_err(|errors| {
+    let mut config = words.config.clone();
+    config
+        .domain
+        .get_or_insert_with(|| DOMAIN_DEFAULT.to_owned());
+    let (rule, rule_notices) = config.build(&[]).map_err(|errors| {
         ConfError::new(
             DIRECTIVE,
             name,

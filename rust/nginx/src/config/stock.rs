@@ -12,9 +12,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use gabion_rule::config::{PaceWord, QueueConfig};
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::queue::Queue;
-use gabion_rule::{Place, RuleSpec};
+use gabion_rule::{DurationText, Place, RuleConfig};
 
 use crate::config::error::{ConfError, did_you_mean};
 use crate::config::level::{Severity, severity};
@@ -105,7 +106,7 @@ pub(crate) struct Zone {
     /// Whether it counts on this instance alone. `sync` only spells out the default.
     is_local: bool,
     /// The options that nginx lacks, for the zone's rule: `exact`, `ban` and `ban_after`.
-    options: RuleSpec,
+    options: RuleConfig,
     place: Place,
     /// The name of the zone's rule, once that is added. It is the zone's name, with the family as a
     /// prefix if another rule or zone has the plain name.
@@ -133,7 +134,7 @@ impl Zone {
         let mut zone = None;
         let mut rate = None;
         let mut scope = None;
-        let mut spec = RuleSpec::default();
+        let mut config = RuleConfig::default();
         for &word in options {
             let bad = |why: &str| ConfError::new(directive, word, why);
             match word.split_once('=') {
@@ -146,10 +147,14 @@ impl Zone {
                     rate = Some(Rate::parse(text).ok_or_else(|| bad(why))?);
                 }
                 None if matches!(word, "sync" | "local") && scope.is_none() => scope = Some(word),
-                None if word == "exact" && spec.pace.is_none() => spec.pace = Some(word.to_owned()),
+                None if word == "exact" && config.pace.is_none() => {
+                    config.pace = Some(PaceWord::Exact)
+                }
                 Some((key @ ("ban" | "ban_after"), text)) if needs_rate => {
-                    let set = spec.set(key, text);
-                    set.map_err(|error| bad(&error.to_string()))?;
+                    let option = RuleConfig::from_options(&[(key, text)])
+                        .map_err(|error| bad(&error.message))?;
+                    config.ban = option.ban.or(config.ban);
+                    config.ban_after = option.ban_after.or(config.ban_after);
                 }
                 _ => return Err(bad(usage)),
             }
@@ -163,7 +168,7 @@ impl Zone {
             size,
             rate,
             is_local: scope == Some("local"),
-            options: spec,
+            options: config,
             place,
             rule: None,
         };
@@ -171,25 +176,25 @@ impl Zone {
     }
 
     /// Gives the zone's rule the options of the zone, and the queue of the levels that use it.
-    fn add_options(&self, used: Option<&Use>, spec: &mut RuleSpec) {
-        spec.pace.clone_from(&self.options.pace);
-        spec.ban_seconds = self.options.ban_seconds;
-        spec.ban_after = self.options.ban_after;
+    fn add_options(&self, used: Option<&Use>, config: &mut RuleConfig) {
+        config.pace = self.options.pace;
+        config.ban = self.options.ban;
+        config.ban_after = self.options.ban_after;
         if let Some(Use {
             queue: Some(queue),
             fair_by,
             ..
         }) = used
         {
-            spec.queue_size = Some(queue.size);
-            spec.queue_timeout_ns = Some(queue.timeout_ns);
-            spec.queue_fair_by.clone_from(fair_by);
+            config.queue = Some(QueueConfig::Size(queue.size));
+            config.queue_timeout = Some(DurationText(queue.timeout_ns));
+            config.queue_fair_by.clone_from(fair_by);
         }
     }
 
     /// Refuses options that contradict each other.
     fn check(&self) -> Result<(), &'static str> {
-        if self.options.ban_after.is_some() && self.options.ban_seconds.is_none() {
+        if self.options.ban_after.is_some() && self.options.ban.is_none() {
             return Err("ban_after needs the length of the ban; add ban=TIME");
         }
         if self.is_local && self.options.pace.is_some() {
@@ -304,7 +309,7 @@ impl Zones {
     pub(crate) fn add_to(&mut self, settings: &mut Settings) -> Result<(), ConfError> {
         self.check_declared()?;
         let domain = self.family.name();
-        let rules = settings.rules.iter().map(|words| &words.spec.name);
+        let rules = settings.rules.iter().map(|words| &words.config.name);
         let rules = rules.chain(settings.file_rules.iter().map(|rule| &rule.name));
         let taken = rules.chain(settings.zones.iter().map(|zone| &zone.name));
         let taken = Vec::from_iter(
@@ -348,10 +353,10 @@ impl Zones {
             // parsed with the placeholders `name` and `$key`, which are replaced afterwards.
             let words = Vec::from_iter(words.iter().map(String::as_str));
             let mut rule = rule_words(&words, zone.place.clone())?;
-            zone.add_options(used, &mut rule.spec);
-            rule.spec.name.clone_from(&id);
-            rule.spec.limiter = Some(name.clone());
-            rule.spec.domain = Some(domain.to_owned());
+            zone.add_options(used, &mut rule.config);
+            rule.config.name.clone_from(&id);
+            rule.config.limiter = Some(name.clone());
+            rule.config.domain = Some(domain.to_owned());
             rule.bindings[0].template.clone_from(&zone.key);
             rule.zone = Some(id.clone());
             settings.rules.push(rule);
@@ -430,23 +435,21 @@ impl Limit {
             return Err(ConfError::new(directive, all, usage));
         };
         let size = positive(size).filter(|size| *size <= 65_535);
-        let mut spec = RuleSpec::default();
-        let mut seen = Vec::new();
+        let mut given: Vec<(&str, &str)> = Vec::new();
         for word in options {
             match word.split_once('=') {
                 Some((key @ ("queue" | "queue_timeout" | "queue_fair_by"), text))
-                    if !seen.contains(&key) =>
+                    if given.iter().all(|(earlier, _)| *earlier != key) =>
                 {
                     check_fair_by(directive, word)?;
-                    seen.push(key);
-                    if let Err(error) = spec.set(key, text) {
-                        return Err(ConfError::new(directive, *word, error.to_string()));
-                    }
+                    given.push((key, text));
                 }
                 _ => return Err(ConfError::new(directive, all, usage)),
             }
         }
-        let queue = spec
+        let config = RuleConfig::from_options(&given)
+            .map_err(|error| ConfError::new(directive, &all, error.message))?;
+        let queue = config
             .queue()
             .map_err(|error| ConfError::new(directive, &all, error.to_string()))?;
         Ok(Limit {
@@ -454,7 +457,7 @@ impl Limit {
             size: size.ok_or_else(|| ConfError::new(directive, all, usage))?,
             delay: 0,
             queue,
-            fair_by: queue.and(spec.queue_fair_by),
+            fair_by: queue.and(config.queue_fair_by),
         })
     }
 }

@@ -1,6 +1,6 @@
 //! Parses `gabion_limit_rule NAME BINDING... [setting=value]... [dry_run] [last]`.
 //!
-//! The result is a [`RuleSpec`], so a rule means the same as it does in YAML. Unknown words are
+//! The result is a [`RuleConfig`], so a rule means the same as it does in YAML. Unknown words are
 //! rejected with a fix. Templates stay text, for nginx to compile later.
 //!
 //! `settings::zones` calls this file for each directive. The directive's arguments are its *words*.
@@ -14,11 +14,11 @@
 
 use std::collections::BTreeMap;
 
-use gabion_rule::options::{Draft, directive_options};
+use gabion_rule::config::DIRECTIVE_OPTIONS;
 use gabion_rule::policy::yaml::nearest;
-use gabion_rule::{DescriptorSpec, Place, RuleSpec};
+use gabion_rule::{DescriptorConfig, Place, RuleConfig};
 
-use crate::config::error::{ConfError, joined};
+use crate::config::error::ConfError;
 use crate::limits::BINDINGS_MAX;
 
 pub(crate) mod template;
@@ -41,8 +41,8 @@ pub struct Binding {
 /// One parsed `gabion_limit_rule`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuleWords {
-    /// The specification that the rule is built from.
-    pub spec: RuleSpec,
+    /// The options that the rule is built from.
+    pub config: RuleConfig,
     /// In the order of the rule's descriptors.
     pub bindings: Vec<Binding>,
     /// Template of the condition that exempts a request.
@@ -61,20 +61,8 @@ pub struct RuleWords {
     pub bare: bool,
 }
 
-/// The `name=value` settings that the directive accepted in release 0.1.
-pub const SETTINGS: [&str; 18] = [
-    "rate",
-    "window",
-    "bucket",
-    "burst",
-    "cardinality",
-    "mode",
-    "domain",
-    "limiter",
-    "sliding",
-    "pace",
-    "members",
-    "error_budget",
+/// The `name=value` settings that nginx applies itself, instead of passing them to the rule.
+pub const OWN_SETTINGS: [&str; 6] = [
     "except_if",
     "only_if",
     "fallback",
@@ -104,8 +92,7 @@ pub fn rule_words(args: &[&str], place: Place) -> Result<RuleWords, ConfError> {
         bare: true,
         ..RuleWords::default()
     };
-    words.spec.name = (*name).to_owned();
-    words.spec.place = Some(place);
+    let mut is_last = false;
     // Each setting so far, with its value.
     let mut given = BTreeMap::new();
     for word in rest {
@@ -126,7 +113,7 @@ pub fn rule_words(args: &[&str], place: Place) -> Result<RuleWords, ConfError> {
             return Err(invalid(word, "remove it: a rule delays only with delay="));
         } else if *word == "last" {
             // When this rule applies, later rules of its domain do not.
-            words.spec.last = true;
+            is_last = true;
             words.bare = false;
         } else if let Some((setting, value)) = word.split_once('=') {
             set(&mut words, &mut given, setting, value, word)?;
@@ -140,18 +127,33 @@ pub fn rule_words(args: &[&str], place: Place) -> Result<RuleWords, ConfError> {
         let why = format!("more than {BINDINGS_MAX} bindings; join some in one template");
         return Err(invalid(name, why));
     }
-    // A queue belongs to one key, and `queue_fair_by` makes the requests in it take turns by a
-    // value. A value that is part of the key would be the same for all of them.
-    if let Some(by) = given.get("queue_fair_by")
-        && words.bindings.iter().any(|binding| binding.template == *by)
-    {
-        let why = "it is part of the rule's key, so each of its values has a limit and a queue \
-                       of its own; name what tells apart those who share one counter";
-        return Err(invalid(&format!("queue_fair_by={by}"), why));
+    if let Some(by) = given.get("queue_fair_by") {
+        check_fair_by_is_no_key(by, &words.bindings)?;
     }
-    words.spec.descriptors = words.bindings.iter().map(descriptor).collect();
-    words.spec = with_options(words.spec, &given).map_err(|why| invalid(name, why))?;
+    let mut options = Vec::from_iter(given);
+    options.retain(|(key, _)| DIRECTIVE_OPTIONS.contains(key));
+    let options =
+        RuleConfig::from_options(&options).map_err(|error| invalid(name, error.message))?;
+    let keys = words.bindings.iter().map(|binding| &binding.key);
+    words.config = RuleConfig {
+        name: (*name).to_owned(),
+        last: Some(is_last),
+        descriptors: keys.map(DescriptorConfig::new).collect(),
+        place: Some(place),
+        ..options
+    };
     Ok(words)
+}
+
+/// A queue belongs to one key, and `queue_fair_by` makes the requests in it take turns by a value.
+/// A value that is part of the key would be the same for all of them.
+fn check_fair_by_is_no_key(by: &str, bindings: &[Binding]) -> Result<(), ConfError> {
+    if bindings.iter().all(|binding| binding.template != by) {
+        return Ok(());
+    }
+    let why = "it is part of the rule's key, so each of its values has a limit and a queue of its \
+               own; name what tells apart those who share one counter";
+    Err(invalid(&format!("queue_fair_by={by}"), why))
 }
 
 /// Checks a word of a directive, if it is `queue_fair_by=`.
@@ -167,30 +169,6 @@ pub(crate) fn check_fair_by(directive: &str, word: &str) -> Result<(), ConfError
 
 fn invalid(word: &str, why: impl Into<String>) -> ConfError {
     ConfError::new(DIRECTIVE, word, why)
-}
-
-/// Applies the rule options in `given`.
-fn with_options(spec: RuleSpec, given: &BTreeMap<&str, &str>) -> Result<RuleSpec, String> {
-    let mut draft = Draft::default();
-    draft.spec = spec;
-    for option in directive_options() {
-        if let Some(value) = given.get(option.key) {
-            draft.set(option, value);
-        }
-    }
-    match draft.errors() {
-        [] => Ok(draft.spec),
-        errors => Err(joined(errors.iter())),
-    }
-}
-
-/// A descriptor without a fixed value, so that each value gets a counter of its own.
-fn descriptor(binding: &Binding) -> DescriptorSpec {
-    DescriptorSpec {
-        key: binding.key.clone().into_bytes(),
-        value: None,
-        ..DescriptorSpec::default()
-    }
 }
 
 /// Parses `$var`, `${var}`, `name:$var` or `name:"template"`; `None` if the word is not a binding.
@@ -248,8 +226,7 @@ pub fn variables(template: &str) -> Vec<String> {
         .collect()
 }
 
-/// Applies `setting=value`. Options of the limit itself are only collected in `given`, for
-/// [`with_options`].
+/// Applies `setting=value`. Options of the limit itself are only collected in `given`.
 fn set<'w>(
     words: &mut RuleWords,
     given: &mut BTreeMap<&'w str, &'w str>,
@@ -257,7 +234,6 @@ fn set<'w>(
     value: &'w str,
     word: &str,
 ) -> Result<(), ConfError> {
-    let options = directive_options().map(|option| option.key);
     let text = Some(value.to_owned());
     match setting {
         "except_if" => words.except_if = text,
@@ -266,15 +242,15 @@ fn set<'w>(
         "zone" => words.zone = text,
         "if_flag" => words.if_flag = text,
         "unless_flag" => words.unless_flag = text,
-        _ if options.clone().any(|key| key == setting) => {}
+        _ if DIRECTIVE_OPTIONS.contains(&setting) => {}
         _ => {
             let near = match setting {
                 "flag" => Some("if_flag"), // its former name
                 _ => nearest(
                     setting,
-                    SETTINGS
+                    DIRECTIVE_OPTIONS
                         .into_iter()
-                        .chain(options)
+                        .chain(OWN_SETTINGS)
                         .chain(crate::config::cost::OPTIONS),
                 ),
             };
@@ -337,8 +313,8 @@ mod tests {
                 of("both", "a-$b-$c"),
             ]
         );
-        assert_eq!(words.spec.rate.as_deref(), Some("10r/s"));
-        assert_eq!(words.spec.descriptors.len(), 3);
+        assert_eq!(words.config.rate, Some("10r/s".parse().unwrap()));
+        assert_eq!(words.config.descriptors.len(), 3);
         assert!(!words.bare);
         assert_eq!(
             read("r ${arg_k} rate=1r/s").unwrap().bindings[0].key,
@@ -351,13 +327,16 @@ mod tests {
     #[test]
     fn settings_reach_the_rule_and_mean_what_yaml_means() {
         let words = read("r $a rate=600r/m window=1m bucket=1s mode=dry_run domain=d limiter=l");
-        let (rule, _) = words.unwrap().spec.build().unwrap();
+        let (rule, _) = words.unwrap().config.build(&[]).unwrap();
         let yaml = "limits: [{name: other, domain: d, limiter: l, descriptors: [{key: a}], \
                     rate: 600r/m, window: 1m, bucket: 1s}]";
         let policy = gabion_rule::policy::parse_limits("x", yaml).unwrap();
         assert_eq!(rule.identity(), policy.rules[0].identity());
         let words = read("r $a rate=1r/s dry_run except_if=$internal zone=z").unwrap();
-        assert_eq!(words.spec.mode.as_deref(), Some("dry_run"));
+        assert_eq!(
+            words.config.mode,
+            Some(gabion_rule::config::ModeWord::DryRun)
+        );
         assert_eq!(words.except_if.as_deref(), Some("$internal"));
         assert_eq!(words.zone.as_deref(), Some("z"));
         let words = read("r $a rate=1r/s only_if=$api fallback=none").unwrap();
@@ -370,7 +349,7 @@ mod tests {
         );
         let words = read("r $a rate=1r/s if_flag=f last").unwrap();
         assert_eq!(words.if_flag.as_deref(), Some("f"));
-        assert!(words.spec.last);
+        assert_eq!(words.config.last, Some(true));
         assert!(read("r key:$a zone=z").unwrap().bare);
     }
 

@@ -28,7 +28,7 @@ const LOOKUP: &str = "lookup:";
 const PRESET_WORDS: &str = "preset:private, preset:loopback, preset:link-local, preset:cloudflare";
 
 /// A set of networks.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Networks {
     /// The entries as they were written, including presets and lookups.
     entries: Arc<[String]>,
@@ -154,7 +154,7 @@ impl Networks {
 }
 
 /// Sorted inclusive ranges that neither overlap nor touch.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Ranges<T>(Arc<[(T, T)]>);
 
 impl<T: Copy + Ord + Into<u128>> Ranges<T> {

@@ -7,9 +7,10 @@
 //! A *section* is a key path without its indexes, such as `limits[].descriptors[]`. The top of the
 //! file is the empty section.
 
+use super::keys_of;
 use super::yaml::{Node, nearest};
+use crate::config::RuleConfig;
 use crate::duration::shorten;
-use crate::options::OPTIONS;
 
 const TOP: &str = "";
 const RULE: &str = "limits[]";
@@ -56,6 +57,8 @@ const SYNONYMS: &[Synonyms] = &[
         quota rps rpm", "rate", "rate: 100r/m"),
     synonyms(RULE, "period per unit interval duration", "rate",
         "the period in the rate, as in rate: 100r/m, or a longer one as window: 5m"),
+    synonyms(RULE, "flag", "if_flag",
+        "if_flag, which applies the rule while the flag is on, or unless_flag"),
     synonyms(RULE, "exact", "pace", "pace: exact"),
     synonyms(RULE, "strict", "pace", "pace: strict, or sliding: strict"),
     synonyms(RULE, "dry_run dryrun shadow shadow_mode", "mode", "mode: dry_run"),
@@ -194,6 +197,16 @@ pub(super) fn wrong_shape(path: &str, node: &Node, wanted: &str) -> String {
     }
 }
 
+/// The error for a required key that the mapping at `path` lacks.
+pub(super) fn missing_key(path: &str) -> String {
+    let section = section_of(path);
+    match row(FORMS, &section) {
+        // The other sections' examples show only their most common key.
+        Some(form) if section.starts_with(RULE) => format!("this key is required; write {form}"),
+        _ => "this key is required".to_owned(),
+    }
+}
+
 fn is_word(text: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
     !text.is_empty() && text.chars().all(is_plain)
@@ -238,7 +251,7 @@ fn home(section: &str, key: &str, known: &[&str]) -> Option<String> {
         return None;
     }
     let is_top = section == TOP;
-    let is_option = key == "name" || OPTIONS.iter().any(|option| option.key == key);
+    let is_option = keys_of::<RuleConfig>().contains(&key);
     if is_option && (section == DESCRIPTOR || (is_top && known.contains(&"limits"))) {
         return Some(format!(
             "it belongs to a rule, as in limits: [{{{key}: ...}}]"
@@ -377,7 +390,7 @@ mod tests {
 
     #[test]
     fn the_advice_for_rules_names_real_options_and_valid_forms() {
-        let is_option = |key| key == "name" || OPTIONS.iter().any(|option| option.key == key);
+        let is_option = |key| keys_of::<RuleConfig>().contains(&key);
         for row in SYNONYMS.iter().filter(|row| row.section == RULE) {
             assert!(is_option(row.needs), "{}", row.needs);
             assert!(!row.words.split(' ').any(is_option), "{}", row.words);

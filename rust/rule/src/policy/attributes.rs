@@ -1,205 +1,113 @@
-//! Reads and prints the `attributes` section of a policy file.
-//!
-//! The section declares values that are derived from a request, and each has one of three kinds:
-//! `client_address` finds the client behind trusted proxies, `capture` extracts a part of another
-//! value, and `lookup` maps a value through a table.
-//!
-//! The readers add each error to `Problems` and carry on, so one load reports all mistakes. Errors
-//! point at the offending value, even inside a list. Printed attributes load unchanged.
+//! The section `attributes` of a policy file, which declares values that are derived from a
+//! request.
 
-use std::fmt::Write as _;
+use serde::{Deserialize, Serialize};
 
-use super::lookup;
-use super::print::scalar;
-use super::reader::{MapReader, Problems};
-use super::yaml::{Node, Pos};
-use crate::attributes::{Attribute, Attributes, Derivation, Networks};
-use crate::duration::shorten;
-use crate::error::RuleError;
+use super::cursor::Cursor;
+use super::lookup::LookupConfig;
+use super::values::{Entries, Number};
+use crate::attributes::{Attribute, Attributes, Derivation};
+use crate::config::patterns::TrustedProxies;
 use crate::network::Prefixes;
 
 const KINDS: &str = "client_address, capture, lookup";
-/// The prefix length of a full IPv6 address.
-const WHOLE_IPV6: u8 = 128;
 
-/// Reads `attributes: {NAME: {client_address|capture|lookup: {..}}}`. Errors go to `problems`, and
-/// the result is meaningful only if there are none.
-// spec: attr-1
-pub(super) fn read_attributes(map: &mut MapReader<'_, '_>, problems: &Problems) -> Attributes {
-    let path = map.path_of("attributes");
-    let Some(node) = map.node("attributes") else {
-        return Attributes::default();
-    };
-    let Some(entries) = node.as_map() else {
-        problems.expected(node, &path, "a mapping of attributes");
-        return Attributes::default();
-    };
-    let mut read: Vec<(Pos, Attribute)> = Vec::with_capacity(entries.len());
-    for entry in entries {
-        let path = format!("{path}.{}", shorten(&entry.key));
-        if let Some(derivation) = read_derivation(&entry.value, &path, problems) {
-            let attribute = Attribute {
-                name: entry.key.clone(),
-                derivation,
-                place: Some(problems.place(entry.pos)),
-            };
-            read.push((entry.pos, attribute));
-        }
-    }
-    let list = read
-        .iter()
-        .map(|(_, attribute)| attribute.clone())
-        .collect();
-    let errors = match Attributes::new(list) {
-        Ok(attributes) => return attributes,
-        Err(errors) => errors,
-    };
-    for (index, error) in errors {
-        match read.get(index) {
-            Some((pos, attribute)) => {
-                let path = format!("{path}.{}", shorten(&attribute.name));
-                report(problems, *pos, &path, &error);
-            }
-            None => report(problems, node.pos, &path, &error),
-        }
-    }
-    Attributes::default()
+/// One derived attribute, which must have exactly one of the three keys.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub(super) struct AttributeConfig {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    client_address: Option<ClientAddressConfig>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    capture: Option<CaptureConfig>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lookup: Option<LookupConfig>,
 }
 
-/// Reads how one attribute is computed, which must be exactly one of the three kinds.
-fn read_derivation(node: &Node, path: &str, problems: &Problems) -> Option<Derivation> {
-    let mut map = MapReader::new(node, path, problems)?;
-    let given = map.present(&["client_address", "capture", "lookup"]);
-    let derivation = match given[..] {
-        [kind] => {
-            let inner = map.map(kind);
-            // `map` has reported a value of the wrong type, but is silent about a key without a
-            // value.
-            if inner.is_none() && map.node(kind).is_none() {
-                map.problem(kind, "it is empty; a mapping of keys is expected");
-            }
-            inner.and_then(|inner| match kind {
-                "client_address" => read_client_address(inner, problems),
-                "capture" => read_capture(inner, problems),
-                _ => lookup::read(inner, problems),
-            })
-        }
-        [] => {
-            map.problem("", format!("its source is missing: write one of {KINDS}"));
-            None
-        }
-        [_, second, ..] => {
-            map.problem(second, format!("an attribute may have only one of {KINDS}"));
-            None
-        }
-    };
-    map.finish();
-    derivation
-}
-
-/// Reads a `client_address`.
-///
-/// `peer` and `forwarded` name the attributes that hold the connection's address and the forwarded
-/// header, and default to attributes of those names. The prefixes say how many leading bits of an
-/// address identify one client, and default to all.
+/// See [`Derivation::ClientAddress`].
 // spec: attr-6, attr-8
-fn read_client_address(mut map: MapReader<'_, '_>, problems: &Problems) -> Option<Derivation> {
-    let peer = map.text("peer").unwrap_or("peer").to_owned();
-    let forwarded = map.text("forwarded").unwrap_or("forwarded").to_owned();
-    let trusted = read_networks(&mut map, "trusted_proxies", problems);
-    let prefix = map.u64_in("ipv6_prefix", 1..=u64::from(WHOLE_IPV6));
-    let prefix = prefix.and_then(|prefix| u8::try_from(prefix).ok());
-    let ipv4_prefix = map.u64_in("ipv4_prefix", 1..=u64::from(Prefixes::WHOLE.ipv4));
-    map.finish();
-    let ipv4_prefix = ipv4_prefix.and_then(|prefix| u8::try_from(prefix).ok());
-    Some(Derivation::ClientAddress {
-        peer,
-        forwarded,
-        trusted_proxies: trusted?,
-        ipv4_prefix: ipv4_prefix.unwrap_or(Prefixes::WHOLE.ipv4),
-        ipv6_prefix: prefix.unwrap_or(WHOLE_IPV6),
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(default)]
+struct ClientAddressConfig {
+    peer: String,
+    forwarded: String,
+    trusted_proxies: TrustedProxies,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ipv4_prefix: Option<Number<1, 32>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ipv6_prefix: Option<Number<1, 128>>,
+}
+
+impl Default for ClientAddressConfig {
+    fn default() -> Self {
+        ClientAddressConfig {
+            peer: "peer".to_owned(),
+            forwarded: "forwarded".to_owned(),
+            trusted_proxies: TrustedProxies::default(),
+            ipv4_prefix: None,
+            ipv6_prefix: None,
+        }
+    }
+}
+
+/// See [`Derivation::Capture`]. The pattern stays text, because `from` decides how it is read.
+#[derive(Debug, Deserialize, Serialize)]
+struct CaptureConfig {
+    from: String,
+    pattern: String,
+}
+
+/// Builds the attributes that were read from `section`. The result is meaningful only if no error
+/// was reported.
+// spec: attr-1
+pub(super) fn build(configs: Entries<AttributeConfig>, section: &Cursor<'_, '_>) -> Attributes {
+    let mut attributes = Vec::new();
+    let mut origins = Vec::new();
+    for ((name, config), (pos, at)) in configs.0.into_iter().zip(section.entries()) {
+        if let Some(derivation) = config.build(&at) {
+            let place = Some(at.problems.place(pos));
+            attributes.push(Attribute {
+                name,
+                derivation,
+                place,
+            });
+            origins.push((pos, at));
+        }
+    }
+    Attributes::new(attributes).unwrap_or_else(|errors| {
+        for (index, error) in errors {
+            match origins.get(index) {
+                Some((pos, at)) => at.report_at(*pos, error.to_string()),
+                None => section.report(error.to_string()),
+            }
+        }
+        Attributes::default()
     })
 }
 
-/// Reads one network or a list of them, reporting each invalid entry at its own position. An absent
-/// key gives an empty set.
-// spec: attr-3
-pub(crate) fn read_networks(
-    map: &mut MapReader<'_, '_>,
-    key: &'static str,
-    problems: &Problems,
-) -> Option<Networks> {
-    let path = map.path_of(key);
-    let node = map.node(key);
-    let texts = map.texts(key).unwrap_or_default();
-    let items = node.and_then(Node::as_list).unwrap_or_default();
-    if !items.is_empty() && items.len() != texts.len() {
-        return None; // An entry of the wrong type was already reported.
-    }
-    let errors = match Networks::parse(key, &texts) {
-        Ok(networks) => return Some(networks),
-        Err(errors) => errors,
-    };
-    for (index, error) in errors {
-        // There is no item for a single scalar, or for an error about the whole list.
-        match items.get(index) {
-            Some(item) => report(problems, item.pos, &format!("{path}[{index}]"), &error),
-            None => report(
-                problems,
-                node.map_or(map.pos(), |node| node.pos),
-                &path,
-                &error,
-            ),
+impl AttributeConfig {
+    fn build(self, at: &Cursor<'_, '_>) -> Option<Derivation> {
+        match (self.client_address, self.capture, self.lookup) {
+            (Some(client), None, None) => Some(client.build()),
+            (None, Some(capture), None) => at
+                .follow("capture.pattern")
+                .keep(Derivation::capture(&capture.from, &capture.pattern)),
+            (None, None, Some(lookup)) => lookup.build(&at.key("lookup")),
+            (None, None, None) => {
+                at.report(format!(
+                    "its source is missing: write one of {KINDS}, with its keys"
+                ));
+                None
+            }
+            _ => {
+                at.report(format!("an attribute may have only one of {KINDS}"));
+                None
+            }
         }
     }
-    None
-}
 
-fn read_capture(mut map: MapReader<'_, '_>, problems: &Problems) -> Option<Derivation> {
-    let from = map.required_text("from");
-    let pattern = map.required_text("pattern");
-    let pos = map
-        .node("pattern")
-        .map_or_else(|| map.pos(), |node| node.pos);
-    let path = map.path_of("pattern");
-    map.finish();
-    // Without `from`, which was already reported, a stand-in lets the pattern be checked too.
-    match Derivation::capture(from.unwrap_or("-"), pattern?) {
-        Ok(_) if from.is_none() => None,
-        Ok(capture) => Some(capture),
-        Err(error) => {
-            report(problems, pos, &path, &error);
-            None
-        }
-    }
-}
-
-/// Reports a [`RuleError`] at a position, keeping its spelling suggestion.
-pub(super) fn report(problems: &Problems, pos: Pos, path: &str, error: &RuleError) {
-    let (message, suggestion) = match error {
-        RuleError::UnknownWord {
-            text,
-            known,
-            suggestion,
-            ..
-        } => (format!("{text} is not one of: {known}"), suggestion.clone()),
-        _ => (error.to_string(), None),
-    };
-    problems.report(problems.place(pos), path, message, suggestion);
-}
-
-/// Prints the `attributes:` section, or an empty string if there are none. A *preset* is a built-in
-/// list of networks, such as `preset:cloudflare`. If it can become outdated, it gets a comment with
-/// its date.
-pub fn attributes_to_yaml(attributes: &Attributes) -> String {
-    let mut out = String::new();
-    if !attributes.is_empty() {
-        out.push_str("attributes:\n");
-    }
-    for attribute in attributes.iter() {
-        // Writing to a string cannot fail.
-        let _ = writeln!(out, "  {}:", scalar(&attribute.name));
-        match &attribute.derivation {
+    pub(super) fn of(derivation: &Derivation) -> AttributeConfig {
+        let mut config = AttributeConfig::default();
+        match derivation {
             Derivation::ClientAddress {
                 peer,
                 forwarded,
@@ -207,37 +115,52 @@ pub fn attributes_to_yaml(attributes: &Attributes) -> String {
                 ipv4_prefix,
                 ipv6_prefix,
             } => {
-                let _ = writeln!(out, "    client_address:");
-                let _ = writeln!(out, "      peer: {}", scalar(peer));
-                let _ = writeln!(out, "      forwarded: {}", scalar(forwarded));
-                for (name, as_of) in trusted_proxies.dated_presets() {
-                    let _ = writeln!(out, "      # preset:{name} as published on {as_of}");
-                }
-                let entries = trusted_proxies.entries().iter();
-                let entries: Vec<String> = entries.map(|entry| scalar(entry)).collect();
-                let _ = writeln!(out, "      trusted_proxies: [{}]", entries.join(", "));
-                if *ipv4_prefix != Prefixes::WHOLE.ipv4 {
-                    let _ = writeln!(out, "      ipv4_prefix: {ipv4_prefix}");
-                }
-                if *ipv6_prefix != WHOLE_IPV6 {
-                    let _ = writeln!(out, "      ipv6_prefix: {ipv6_prefix}");
-                }
+                config.client_address = Some(ClientAddressConfig {
+                    peer: peer.clone(),
+                    forwarded: forwarded.clone(),
+                    trusted_proxies: TrustedProxies(trusted_proxies.clone()),
+                    ipv4_prefix: unless_whole(*ipv4_prefix),
+                    ipv6_prefix: unless_whole(*ipv6_prefix),
+                });
             }
             Derivation::Capture { from, pattern } => {
-                let pattern = scalar(&String::from_utf8_lossy(&pattern.text()));
-                let from = scalar(from);
-                let _ = writeln!(out, "    capture: {{from: {from}, pattern: {pattern}}}");
+                config.capture = Some(CaptureConfig {
+                    from: from.clone(),
+                    pattern: String::from_utf8_lossy(&pattern.text()).into_owned(),
+                });
             }
-            Derivation::Lookup { from, values } => lookup::print(&mut out, from, values),
+            Derivation::Lookup { from, values } => {
+                config.lookup = Some(LookupConfig::of(from, values))
+            }
+        }
+        config
+    }
+}
+
+impl ClientAddressConfig {
+    fn build(self) -> Derivation {
+        let ipv4_prefix = self.ipv4_prefix.and_then(|bits| u8::try_from(bits.0).ok());
+        let ipv6_prefix = self.ipv6_prefix.and_then(|bits| u8::try_from(bits.0).ok());
+        Derivation::ClientAddress {
+            peer: self.peer,
+            forwarded: self.forwarded,
+            trusted_proxies: self.trusted_proxies.0,
+            ipv4_prefix: ipv4_prefix.unwrap_or(Prefixes::WHOLE.ipv4),
+            ipv6_prefix: ipv6_prefix.unwrap_or(Prefixes::WHOLE.ipv6),
         }
     }
-    out
+}
+
+/// A prefix length, unless it is the default, which keeps all `BITS` of an address.
+fn unless_whole<const BITS: u64>(prefix: u8) -> Option<Number<1, BITS>> {
+    let prefix = u64::from(prefix);
+    (prefix != BITS).then_some(Number(prefix))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::policy::parse_limits;
+    use crate::policy::{Policy, parse_limits, policy_to_yaml};
     use proptest::prelude::*;
 
     const EXAMPLE: &str = r#"
@@ -261,6 +184,14 @@ limits: []
         read.unwrap_or_else(|e| panic!("{e:?}")).attributes
     }
 
+    fn print(attributes: &Attributes) -> String {
+        let policy = Policy {
+            attributes: attributes.clone(),
+            ..Policy::default()
+        };
+        policy_to_yaml(&policy).unwrap()
+    }
+
     fn without_places(attributes: &Attributes) -> Vec<Attribute> {
         let all = attributes.iter().cloned();
         all.map(|one| Attribute { place: None, ..one }).collect()
@@ -273,14 +204,14 @@ limits: []
         assert_eq!(names, ["client_ip", "peer_ip", "registry_id", "group"]);
         let place = read.iter().next().unwrap().place.clone().unwrap();
         assert_eq!(place.to_string(), "p.yaml:3:3");
-        let printed = attributes_to_yaml(&read);
+        let printed = print(&read);
         assert!(
             printed.contains("# preset:cloudflare as published on 20"),
             "{printed}"
         );
-        let again = attributes(&format!("{printed}limits: []\n"));
+        let again = attributes(&printed);
         assert_eq!(without_places(&again), without_places(&read), "{printed}");
-        assert_eq!(attributes_to_yaml(&Attributes::default()), "");
+        assert_eq!(print(&Attributes::default()), "limits: []\n");
     }
 
     fn errors(yaml: &str) -> Vec<String> {
@@ -314,7 +245,7 @@ limits: []
         ),
         (
             "  a: {client_address: }",
-            "attributes.a.client_address: it is empty",
+            "attributes.a: its source is missing",
         ),
         (
             "  a: {capture: {from: path}}",
@@ -350,7 +281,7 @@ limits: []
         ),
         (
             "  a: {lookup: {from: path, values: [x]}}",
-            "expected a mapping of values",
+            "lookup.values: expected a mapping, found a list",
         ),
         ("  a: {}", "write one of client_address, capture, lookup"),
         ("  a: {captures: {}}", "did you mean capture?"),
@@ -359,7 +290,7 @@ limits: []
             "an attribute may have only one of",
         ),
         ("  a:", "attributes.a: "),
-        ("  - a", "expected a mapping of attributes"),
+        ("  - a", "attributes: expected a mapping, found a list"),
         (
             "  '': {capture: {from: path, pattern: '{}'}}",
             "a name must have 1 to 1024 bytes",
@@ -378,11 +309,9 @@ limits: []
     }
 
     #[test]
-    fn all_errors_are_reported_together() {
-        let found = errors(
-            "  a: {client_address: {trusted_proxies: [x, ::1, y]}}\n  b: {capture: {from: a}}",
-        );
-        assert_eq!(found.len(), 3, "{found:#?}");
+    fn the_errors_of_several_attributes_are_reported_together() {
+        let found = errors("  a: {capture: {from: path, pattern: x}}\n  b: {lookup: {from: a}}");
+        assert_eq!(found.len(), 2, "{found:#?}");
     }
 
     proptest! {
@@ -401,8 +330,8 @@ limits: []
                 .map(|(name, derivation)| Attribute { name, derivation, place: None })
                 .to_vec();
             let Ok(built) = Attributes::new(list) else { return Ok(()) };
-            let printed = attributes_to_yaml(&built);
-            let again = attributes(&format!("{printed}limits: []\n"));
+            let printed = print(&built);
+            let again = attributes(&printed);
             prop_assert_eq!(without_places(&again), without_places(&built), "{}", printed);
         }
     }

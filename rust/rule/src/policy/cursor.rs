@@ -1,11 +1,15 @@
 //! A value of a parsed document together with its key path, at which errors can be reported.
 
+use std::fmt;
+use std::path::{Path, PathBuf};
+
 use serde::Deserialize;
 
 use super::de::ShapeError;
 use super::reader::Problems;
 use super::yaml::{Node, Pos};
 use crate::duration::shorten;
+use crate::error::Place;
 
 /// A value, its key path such as `limits[0].rate`, and the list that takes its errors.
 ///
@@ -69,6 +73,36 @@ impl<'d, 'p> Cursor<'d, 'p> {
         let item = self.node.as_list().and_then(|items| items.get(index));
         let path = format!("{}[{index}]", self.path);
         Cursor::new(item.unwrap_or(self.node), path, self.problems)
+    }
+
+    /// Moves to each value of this mapping, in the order written, with the position of its key.
+    pub(super) fn entries(&self) -> impl Iterator<Item = (Pos, Self)> {
+        let entries = self.node.as_map().unwrap_or_default().iter();
+        entries.map(|entry| (entry.pos, self.entry(&entry.key, &entry.value)))
+    }
+
+    pub(super) fn place(&self) -> Place {
+        self.problems.place(self.node.pos)
+    }
+
+    /// Resolves a relative path from the directory of the document's file.
+    pub(super) fn beside_file(&self, path: &str) -> PathBuf {
+        let file = self.place().file;
+        Path::new(&*file)
+            .parent()
+            .unwrap_or(Path::new(""))
+            .join(path)
+    }
+
+    /// Returns the value, or reports the error.
+    pub(super) fn keep<T>(&self, result: Result<T, impl fmt::Display>) -> Option<T> {
+        match result {
+            Ok(value) => Some(value),
+            Err(error) => {
+                self.report(error.to_string());
+                None
+            }
+        }
     }
 
     /// Reports an error at the value.

@@ -5,7 +5,8 @@
 //! Reading stops at the first value of the wrong shape.
 //!
 //! serde's `flatten` and `untagged` copy a value before they read it, which loses its position. Use
-//! [`super::MapReader::fields`] or a `Visitor` instead.
+//! [`super::MapReader::fields`] or a `Visitor` instead. A struct that a visitor reads needs
+//! `deny_unknown_fields`.
 
 use std::fmt;
 
@@ -57,7 +58,7 @@ impl ShapeError {
             }
             ShapeError::MissingKey(key) => {
                 error.key = cursor.path_of(key);
-                error.message = "this key is required".to_owned();
+                error.message = advice::missing_key(&cursor.path);
             }
         }
         error
@@ -100,6 +101,18 @@ impl de::Error for ShapeError {
         }
     }
 
+    fn unknown_field(key: &str, keys: &'static [&'static str]) -> Self {
+        let suggestion = nearest(key, keys.iter().copied());
+        let message = match suggestion {
+            Some(_) => "unknown key".to_owned(),
+            None => format!("unknown key; expected one of: {}", keys.join(", ")),
+        };
+        ShapeError::Invalid {
+            message,
+            suggestion,
+        }
+    }
+
     fn missing_field(key: &'static str) -> Self {
         ShapeError::MissingKey(key)
     }
@@ -112,7 +125,7 @@ impl<'d> Cursor<'d, '_> {
             .ok_or_else(|| expected("a single value"))
     }
 
-    fn entries(&self) -> Result<&'d [Entry], ShapeError> {
+    fn mapping(&self) -> Result<&'d [Entry], ShapeError> {
         self.node.as_map().ok_or_else(|| expected("a mapping"))
     }
 
@@ -213,7 +226,7 @@ impl<'d> Deserializer<'d> for &Cursor<'d, '_> {
     }
 
     fn deserialize_map<V: Visitor<'d>>(self, visitor: V) -> Result<V::Value, ShapeError> {
-        visitor.visit_map(Keys::new(self, self.entries()?.iter().collect()))
+        visitor.visit_map(Keys::new(self, self.mapping()?.iter().collect()))
     }
 
     fn deserialize_struct<V: Visitor<'d>>(
@@ -222,7 +235,7 @@ impl<'d> Deserializer<'d> for &Cursor<'d, '_> {
         keys: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, ShapeError> {
-        let entries = self.entries()?.iter();
+        let entries = self.mapping()?.iter();
         if !self.is_shared {
             self.report_unknown_keys(keys);
         }
@@ -291,7 +304,11 @@ impl<'d> MapAccess<'d> for Keys<'_, 'd, '_> {
             .value
             .insert(self.mapping.entry(&entry.key, &entry.value));
         let key = seed.deserialize(BorrowedStrDeserializer::<ShapeError>::new(&entry.key));
-        key.map(Some).map_err(|error| error.located(value))
+        key.map(Some).map_err(|error| {
+            let mut error = error.at(value);
+            error.place = value.problems.place(entry.pos);
+            ShapeError::Located(Box::new(error))
+        })
     }
 
     fn next_value_seed<S: DeserializeSeed<'d>>(&mut self, seed: S) -> Result<S::Value, ShapeError> {

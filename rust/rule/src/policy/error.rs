@@ -38,10 +38,16 @@ impl fmt::Display for PolicyError {
         if !self.key.is_empty() {
             write!(f, "{}: ", self.key)?;
         }
-        f.write_str(&self.message)?;
+        f.write_str(&self.explanation())
+    }
+}
+
+impl PolicyError {
+    /// The message with its suggestion.
+    pub(crate) fn explanation(&self) -> String {
         match &self.suggestion {
-            Some(word) => write!(f, "; did you mean {word}?"),
-            None => Ok(()),
+            Some(word) => format!("{}; did you mean {word}?", self.message),
+            None => self.message.clone(),
         }
     }
 }

@@ -1,55 +1,84 @@
-//! Prints a policy as YAML.
-//!
-//! Defaults are omitted. Loading the output gives equal rules, apart from their source
-//! locations.
+//! Prints a policy as YAML, and single options on one line.
 
 use std::fmt::Write as _;
 
-use super::Policy;
-use super::attributes::attributes_to_yaml;
-use super::flags::FlagSpec;
-use super::print::{ITEM, scalar};
-use crate::options::OPTIONS;
-use crate::receiver::Receiver;
-use crate::rule::Rule;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_saphyr::SerializeError;
 
-/// Prints a whole policy file.
-pub fn policy_to_yaml(policy: &Policy) -> String {
-    let mut out = attributes_to_yaml(&policy.attributes);
-    out.extend(policy.receiver.as_ref().map(Receiver::to_yaml));
-    out + &flags_to_yaml(&policy.flags) + &to_yaml(&policy.rules)
+use super::yaml::{self, Entry, Node, Value};
+use super::{Policy, PolicyConfig, keys_of};
+use crate::attributes::Derivation;
+use crate::scalar::quoted_if_needed;
+
+/// Prints a policy file, without the options that have their default. Loading the output gives
+/// equal rules, apart from where they were written.
+///
+/// # Errors
+/// The message of the YAML library, if it cannot print a value.
+pub fn policy_to_yaml(policy: &Policy) -> Result<String, String> {
+    match to_yaml(&PolicyConfig::of(policy)) {
+        Ok(yaml) => Ok(preset_dates(policy) + &yaml),
+        Err(error) => Err(format!("the policy cannot be printed: {error}")),
+    }
 }
 
-/// Prints the `limits:` section. Invalid UTF-8 in a value is replaced, since YAML cannot hold it.
-pub fn to_yaml(rules: &[Rule]) -> String {
-    if rules.is_empty() {
-        return "limits: []\n".to_owned();
-    }
-    let mut out = String::from("limits:\n");
-    for rule in rules {
-        let _ = writeln!(out, "- name: {}", scalar(&rule.name));
-        for option in OPTIONS {
-            if let Some(value) = option.unless_default(rule) {
-                let space = if value.starts_with(ITEM) { "" } else { " " };
-                let _ = writeln!(out, "  {}:{space}{value}", option.key);
+/// A comment with the date of each built-in list of proxies that can become outdated.
+fn preset_dates(policy: &Policy) -> String {
+    let mut comments = String::new();
+    for attribute in policy.attributes.iter() {
+        if let Derivation::ClientAddress {
+            trusted_proxies, ..
+        } = &attribute.derivation
+        {
+            for (name, as_of) in trusted_proxies.dated_presets() {
+                // Writing to a string cannot fail.
+                let _ = writeln!(comments, "# preset:{name} as published on {as_of}");
             }
         }
     }
-    out
+    comments
 }
 
-/// Prints the `flags:` section, or an empty string if there are none.
-pub fn flags_to_yaml(flags: &[FlagSpec]) -> String {
-    if flags.is_empty() {
-        return String::new();
+fn to_yaml(settings: &impl Serialize) -> Result<String, SerializeError> {
+    // A folded text could change the spaces and line ends of a `raw_body`.
+    let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
+    serde_saphyr::to_string_with_options(settings, options)
+}
+
+/// The keys that a struct of settings prints, in their order, each with its value on one line.
+pub(crate) fn one_line_values<T: Serialize + DeserializeOwned>(
+    settings: &T,
+) -> Vec<(&'static str, String)> {
+    let printed = to_yaml(settings)
+        .ok()
+        .and_then(|text| yaml::parse("", &text).ok());
+    debug_assert!(printed.is_some(), "printed settings load again");
+    let mut values = Vec::new();
+    for &key in keys_of::<T>() {
+        if let Some(value) = printed.as_ref().and_then(|mapping| mapping.get(key)) {
+            values.push((key, one_line(value)));
+        }
     }
-    let mut out = String::from("flags:\n");
-    for flag in flags {
-        let by = flag.by.as_ref();
-        let by = by.map_or(String::new(), |by| format!(", by: {}", scalar(by)));
-        let name = scalar(&flag.name);
-        let default = scalar(&flag.default.to_string());
-        let _ = writeln!(out, "  {name}: {{default: {default}{by}}}");
+    values
+}
+
+/// A value in YAML's flow style.
+fn one_line(node: &Node) -> String {
+    match &node.value {
+        Value::Null => "null".to_owned(),
+        Value::Text(text) if text == "true" || text == "false" => text.clone(),
+        Value::Text(text) => quoted_if_needed(text),
+        Value::List(items) => {
+            let items = Vec::from_iter(items.iter().map(one_line));
+            format!("[{}]", items.join(", "))
+        }
+        Value::Map(entries) => {
+            let mut texts = Vec::new();
+            for Entry { key, value, .. } in entries {
+                texts.push(format!("{}: {}", quoted_if_needed(key), one_line(value)));
+            }
+            format!("{{{}}}", texts.join(", "))
+        }
     }
-    out
 }

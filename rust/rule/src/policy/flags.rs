@@ -1,12 +1,13 @@
-//! Reads flag declarations, and the `if_flag` and `unless_flag` keys that refer to them.
+//! The section `flags` of a policy file.
 //!
-//! A *flag* is a named switch that an operator sets at run time, for the whole cluster. It turns
-//! rules on or off without a reload, for all keys or for a percentage of them. An undeclared flag
-//! is an error, so that a typo cannot leave a rule permanently on.
+//! A rule that names an undeclared flag is an error, so that a typo cannot leave it permanently on.
 
-use super::reader::{MapReader, Problems};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::cursor::Cursor;
+use super::values::{Entries, parsed};
 use super::yaml::nearest;
-use crate::control::{Flag, Share, Switch};
+use crate::control::{Flag, Share};
 use crate::duration::shorten;
 use crate::error::Place;
 use crate::limits::{MAX_FLAGS, MAX_NAME_BYTES};
@@ -51,99 +52,79 @@ pub fn declared<'f>(flag: &str, flags: &'f [FlagSpec]) -> Result<Flag, (String, 
     Err((message, near))
 }
 
-/// Reads `flags: {NAME: {default: on|off|N%, by: ATTRIBUTE}}`; `NAME:` alone is on by default.
-pub(super) fn read_flags(map: &mut MapReader<'_, '_>, problems: &Problems) -> Vec<FlagSpec> {
-    let path = map.path_of("flags");
-    let Some(node) = map.node("flags") else {
-        return Vec::new();
-    };
-    let Some(entries) = node.as_map() else {
-        problems.expected(node, &path, "a mapping of flags");
-        return Vec::new();
-    };
-    if entries.len() > MAX_FLAGS {
-        let message = format!(
-            "{} flags, more than the maximum of {MAX_FLAGS}",
-            entries.len()
-        );
-        problems.at(node.pos, &path, message);
+/// The mapping below a flag's name. A name without one is on by default.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub(super) struct FlagConfig {
+    default: Option<DefaultShare>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    by: Option<String>,
+}
+
+/// `on`, `off` or a percentage.
+#[derive(Debug)]
+struct DefaultShare(Share);
+
+impl<'d> Deserialize<'d> for DefaultShare {
+    fn deserialize<D: Deserializer<'d>>(from: D) -> Result<Self, D::Error> {
+        let share = parsed(from, |text| match text {
+            _ if is_on(text) => Ok(Share::ON),
+            _ if is_off(text) => Ok(Share::OFF),
+            _ => text.parse(),
+        });
+        share.map(DefaultShare)
     }
-    let mut flags = Vec::with_capacity(entries.len().min(MAX_FLAGS));
-    for entry in entries.iter().take(MAX_FLAGS) {
-        let path = format!("{path}.{}", shorten(&entry.key));
-        let bad = entry.key.is_empty()
-            || entry.key.len() > MAX_NAME_BYTES
-            || entry.key.chars().any(char::is_control);
-        if bad {
+}
+
+impl Serialize for DefaultShare {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(&self.0)
+    }
+}
+
+impl FlagConfig {
+    pub(super) fn of(flag: &FlagSpec) -> FlagConfig {
+        FlagConfig {
+            default: Some(DefaultShare(flag.default)),
+            by: flag.by.clone(),
+        }
+    }
+}
+
+/// Builds the flags that were read from `section`.
+pub(super) fn build(
+    configs: Entries<Option<FlagConfig>>,
+    section: &Cursor<'_, '_>,
+) -> Vec<FlagSpec> {
+    let count = configs.0.len();
+    if count > MAX_FLAGS {
+        section.report(format!(
+            "{count} flags, more than the maximum of {MAX_FLAGS}"
+        ));
+    }
+    let name_lengths = 1..=MAX_NAME_BYTES;
+    let mut flags = Vec::new();
+    for ((name, config), (pos, at)) in configs.0.into_iter().zip(section.entries()).take(MAX_FLAGS)
+    {
+        if !name_lengths.contains(&name.len()) || name.chars().any(char::is_control) {
             let message = format!(
                 "a flag name must have 1 to {MAX_NAME_BYTES} bytes and no control characters"
             );
-            problems.at(entry.pos, &path, message);
+            at.report_at(pos, message);
         }
-        let mut default = Share::ON;
-        let mut by = None;
-        if !entry.value.is_null() {
-            let Some(mut inner) = MapReader::new(&entry.value, &path, problems) else {
-                continue;
-            };
-            match inner.text("default") {
-                None => {}
-                Some(text) if is_on(text) => default = Share::ON,
-                Some(text) if is_off(text) => default = Share::OFF,
-                Some(text) => match text.parse() {
-                    Ok(share) => default = share,
-                    Err(error) => inner.problem("default", format!("{error}")),
-                },
-            }
-            by = inner.text("by").map(str::to_owned);
-            if by
-                .as_ref()
-                .is_some_and(|by| by.is_empty() || by.len() > MAX_NAME_BYTES)
-            {
-                let message = format!("an attribute name must have 1 to {MAX_NAME_BYTES} bytes");
-                inner.problem("by", message);
-            }
-            inner.finish();
+        let FlagConfig { default, by } = config.unwrap_or_default();
+        if by
+            .as_ref()
+            .is_some_and(|by| !name_lengths.contains(&by.len()))
+        {
+            let message = format!("an attribute name must have 1 to {MAX_NAME_BYTES} bytes");
+            at.key("by").report(message);
         }
         flags.push(FlagSpec {
-            name: entry.key.clone(),
-            default,
+            name,
+            default: default.map_or(Share::ON, |share| share.0),
             by,
-            place: Some(problems.place(entry.pos)),
+            place: Some(at.problems.place(pos)),
         });
     }
     flags
-}
-
-/// Reads `if_flag` or `unless_flag`. Reports an undeclared flag, or the use of both keys.
-pub(super) fn read_switch(
-    map: &mut MapReader<'_, '_>,
-    flags: &[FlagSpec],
-    problems: &Problems,
-) -> Option<Switch> {
-    map.renamed(
-        "flag",
-        "write if_flag, which applies the rule while the flag is on, or unless_flag",
-    );
-    let (word, on) = match map.present(&["if_flag", "unless_flag"])[..] {
-        [] => return None,
-        [word] => (word, word == "if_flag"),
-        _ => {
-            map.problem(
-                "unless_flag",
-                "if_flag and unless_flag cannot be combined; keep one of the two",
-            );
-            // Carry on with one of the two, so that an undeclared flag is reported too.
-            ("if_flag", true)
-        }
-    };
-    let name = map.text(word)?;
-    let pos = map.node(word)?.pos;
-    match declared(name, flags) {
-        Ok(flag) => Some(Switch { flag, on }),
-        Err((message, near)) => {
-            problems.at_near(pos, &map.path_of(word), message, near);
-            None
-        }
-    }
 }

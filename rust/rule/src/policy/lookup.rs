@@ -1,135 +1,200 @@
-//! Reads and prints a `lookup` attribute in a policy file.
+//! The settings of a `lookup`, which maps a request's value to another, such as an API key to a
+//! plan.
 //!
-//! A lookup maps a request's value to another, such as an API key to a plan. It has its pairs in
-//! `values`, or *follows* a `file` or a `url`, which is its *source* and is loaded again when it
-//! changes. Only the settings are read here, and not the source. A setting that belongs to another
-//! of these three kinds is reported as an error. With `networks: true`, the keys are IP networks.
+//! A lookup has its pairs in `values`, or follows a `file` or a `url`. Only the settings are read
+//! here, and `gabion-lists` loads the entries of a file or a URL later.
 // spec: attr-10, lkp-1
 
-use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use super::attributes::report;
-use super::print::scalar;
-use super::reader::{MapReader, Problems};
-use super::yaml::{Entry, Node};
+use serde::{Deserialize, Serialize};
+
+use super::cursor::Cursor;
+use super::values::{Entries, Nanos, Number, Size};
 use crate::attributes::list::{BadLine, Builder, List, Location, Remote, Snapshot, Source};
 use crate::attributes::{Derivation, LookupTable};
-use crate::duration::{DurationText, shorten};
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// The defaults of `every` (the time between two polls of a URL), `timeout` (of a download) and
-/// `max_size`.
-const EVERY_NS: u64 = 60 * SECOND_NS;
-const TIMEOUT_NS: u64 = 60 * SECOND_NS;
-const MAX_BYTES: u64 = 1 << 30;
-const KINDS: [&str; 3] = ["values", "file", "url"];
-/// The settings that need `url`.
-const OF_URLS: [&str; 4] = ["every", "timeout", "token_file", "ca_file"];
-/// The settings that need `file` or `url`.
-///
-/// `column` and `key_column` name the columns with the values and the keys, and `entries` is the
-/// JSONPath of the entries. A copy of the source is refused if it has fewer keys than `min_keys`,
-/// or more bytes than `max_size`. The last good copy is kept in `copy_dir`.
-const OF_SOURCES: [&str; 6] = [
-    "column",
-    "key_column",
-    "entries",
-    "min_keys",
-    "max_size",
-    "copy_dir",
-];
+const EVERY_DEFAULT_NS: u64 = 60 * SECOND_NS;
+const TIMEOUT_DEFAULT_NS: u64 = 60 * SECOND_NS;
+const MIN_KEYS_DEFAULT: u64 = 1;
+const MAX_SIZE_DEFAULT: u64 = 1 << 30;
 
-/// Reads the mapping under `lookup`. `from` names the attribute whose value is looked up.
-pub(super) fn read(mut map: MapReader<'_, '_>, problems: &Problems) -> Option<Derivation> {
-    let from = map.required_text("from");
-    let has_networks = map.bool("networks").unwrap_or(false);
-    let mut given = Vec::new();
-    for key in KINDS {
-        if map.node(key).is_some() {
-            given.push(key);
-        }
-    }
-    for key in map.present(&OF_URLS) {
-        if !given.contains(&"url") {
-            map.problem(key, "it requires url; leave it out");
-        }
-    }
-    for key in map.present(&OF_SOURCES) {
-        if given == ["values"] {
-            map.problem(key, "it requires file or url; leave it out");
-        }
-    }
-    let values = match given[..] {
-        ["values"] => read_values(&mut map, has_networks, problems),
-        // A file or a URL. The list starts empty, and `gabion-lists` loads its entries later.
-        [_] => read_source(&mut map, problems)
-            .map(|source| LookupTable::of_list(List::new(Some(source), has_networks))),
-        [] => {
-            map.problem(
-                "values",
-                "this key is required, unless there is a file or a url",
-            );
-            None
-        }
-        [_, second, ..] => {
-            map.problem(second, "a lookup may have only one of values, file and url");
-            None
-        }
-    };
-    map.finish();
-    Some(Derivation::Lookup {
-        from: from?.to_owned(),
-        values: values?,
-    })
+/// The mapping under `lookup`. [`Source`] and [`Remote`] describe the keys from `file` on.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub(crate) struct LookupConfig {
+    /// The attribute whose value is looked up.
+    from: String,
+    /// Whether the keys are IP networks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    networks: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    values: Option<Entries<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    file: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    url: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    every: Option<Nanos<{ SECOND_NS / 2 }, { 7 * 86_400 * SECOND_NS }>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    timeout: Option<Nanos<{ SECOND_NS / 10 }, { 3_600 * SECOND_NS }>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token_file: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ca_file: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    column: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_column: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    entries: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    min_keys: Option<Number<0, { u32::MAX as u64 }>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_size: Option<Size<1, { 4 << 30 }>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    copy_dir: Option<String>,
 }
 
-/// Reads the settings of a file or a URL. A relative path starts at the directory of the policy's
-/// file.
-fn read_source(map: &mut MapReader<'_, '_>, problems: &Problems) -> Option<Source> {
-    let policy = problems.place(map.pos()).file;
-    let base = Path::new(&*policy).parent().unwrap_or(Path::new(""));
-    let location = match read_path(map, "file", base) {
-        Some(file) => Location::File(file),
-        None => Location::Url(Remote {
-            every_ns: map
-                .duration_ns("every", SECOND_NS / 2..=7 * 86_400 * SECOND_NS)
-                .unwrap_or(EVERY_NS),
-            timeout_ns: map
-                .duration_ns("timeout", SECOND_NS / 10..=3_600 * SECOND_NS)
-                .unwrap_or(TIMEOUT_NS),
-            token_file: read_path(map, "token_file", base),
-            ca_file: read_path(map, "ca_file", base),
-            url: read_url(map)?,
-        }),
-    };
-    Some(Source {
-        location,
-        column: map.text("column").map(str::to_owned),
-        key_column: map.text("key_column").map(str::to_owned),
-        entries: map.text("entries").map(|path| path.trim().to_owned()),
-        min_keys: map.u64_in("min_keys", 0..=u32::MAX.into()).unwrap_or(1),
-        max_bytes: map.size_bytes("max_size", 1..=4 << 30).unwrap_or(MAX_BYTES),
-        copy_dir: read_path(map, "copy_dir", base),
-    })
+impl LookupConfig {
+    /// Builds the lookup that was read from `at`. Returns `None` after reporting an error.
+    pub(super) fn build(&self, at: &Cursor<'_, '_>) -> Option<Derivation> {
+        self.report_unused_keys(at);
+        let values = match (&self.values, &self.file, &self.url) {
+            (Some(pairs), None, None) => table_of(&pairs.0, self.networks, &at.key("values"))?,
+            (None, Some(file), None) => {
+                self.table_following(Location::File(at.beside_file(file)), at)
+            }
+            (None, None, Some(url)) => {
+                self.table_following(Location::Url(self.remote(url, at)?), at)
+            }
+            (None, None, None) => {
+                at.key("values")
+                    .report("this key is required, unless there is a file or a url");
+                return None;
+            }
+            (.., url) => {
+                let second = if url.is_some() { "url" } else { "file" };
+                at.key(second)
+                    .report("a lookup may have only one of values, file and url");
+                return None;
+            }
+        };
+        Some(Derivation::Lookup {
+            from: self.from.clone(),
+            values,
+        })
+    }
+
+    /// Reports the keys that belong to another kind of lookup.
+    fn report_unused_keys(&self, at: &Cursor<'_, '_>) {
+        let of_urls = [
+            ("every", self.every.is_some()),
+            ("timeout", self.timeout.is_some()),
+            ("token_file", self.token_file.is_some()),
+            ("ca_file", self.ca_file.is_some()),
+        ];
+        for (key, is_given) in of_urls {
+            if is_given && self.url.is_none() {
+                at.key(key).report("it requires url; leave it out");
+            }
+        }
+        let of_sources = [
+            ("column", self.column.is_some()),
+            ("key_column", self.key_column.is_some()),
+            ("entries", self.entries.is_some()),
+            ("min_keys", self.min_keys.is_some()),
+            ("max_size", self.max_size.is_some()),
+            ("copy_dir", self.copy_dir.is_some()),
+        ];
+        let has_only_values = self.values.is_some() && self.file.is_none() && self.url.is_none();
+        for (key, is_given) in of_sources {
+            if is_given && has_only_values {
+                at.key(key).report("it requires file or url; leave it out");
+            }
+        }
+    }
+
+    fn remote(&self, url: &str, at: &Cursor<'_, '_>) -> Option<Remote> {
+        let url = url.trim();
+        let not_http =
+            "it must start with http:// or https:// and a host; name a local file with file";
+        if let Some(problem) = url_problem(url, not_http) {
+            at.key("url").report(problem);
+            return None;
+        }
+        Some(Remote {
+            url: url.to_owned(),
+            every_ns: self.every.map_or(EVERY_DEFAULT_NS, |every| every.0),
+            timeout_ns: self.timeout.map_or(TIMEOUT_DEFAULT_NS, |timeout| timeout.0),
+            token_file: self.token_file.as_ref().map(|path| at.beside_file(path)),
+            ca_file: self.ca_file.as_ref().map(|path| at.beside_file(path)),
+        })
+    }
+
+    /// A table without entries, which follows a file or a URL.
+    fn table_following(&self, location: Location, at: &Cursor<'_, '_>) -> LookupTable {
+        let source = Source {
+            location,
+            column: self.column.clone(),
+            key_column: self.key_column.clone(),
+            entries: self.entries.as_ref().map(|path| path.trim().to_owned()),
+            min_keys: self.min_keys.map_or(MIN_KEYS_DEFAULT, |keys| keys.0),
+            max_bytes: self.max_size.map_or(MAX_SIZE_DEFAULT, |size| size.0),
+            copy_dir: self.copy_dir.as_ref().map(|path| at.beside_file(path)),
+        };
+        LookupTable::of_list(List::new(Some(source), self.networks))
+    }
+
+    /// The settings of a lookup, without those that have their default.
+    pub(crate) fn of(from: &str, table: &LookupTable) -> LookupConfig {
+        let list = table.list();
+        let mut config = match list.and_then(|list| list.source.as_ref()) {
+            Some(source) => LookupConfig::of_source(source),
+            None => {
+                let pairs = table.pairs().map(|(key, value)| (key.into(), value.into()));
+                LookupConfig {
+                    values: Some(Entries(pairs.collect())),
+                    ..LookupConfig::default()
+                }
+            }
+        };
+        config.from = from.to_owned();
+        config.networks = list.is_some_and(|list| list.has_networks);
+        config
+    }
+
+    /// Only the settings of a file or a URL.
+    pub(crate) fn of_source(source: &Source) -> LookupConfig {
+        let mut config = LookupConfig {
+            column: source.column.clone(),
+            key_column: source.key_column.clone(),
+            entries: source.entries.clone(),
+            min_keys: unless_default(source.min_keys, MIN_KEYS_DEFAULT).map(Number),
+            max_size: unless_default(source.max_bytes, MAX_SIZE_DEFAULT).map(Size),
+            copy_dir: source.copy_dir.as_deref().map(path_text),
+            ..LookupConfig::default()
+        };
+        match &source.location {
+            Location::File(file) => config.file = Some(path_text(file)),
+            Location::Url(remote) => {
+                config.url = Some(remote.url.clone());
+                config.every = unless_default(remote.every_ns, EVERY_DEFAULT_NS).map(Nanos);
+                config.timeout = unless_default(remote.timeout_ns, TIMEOUT_DEFAULT_NS).map(Nanos);
+                config.token_file = remote.token_file.as_deref().map(path_text);
+                config.ca_file = remote.ca_file.as_deref().map(path_text);
+            }
+        }
+        config
+    }
 }
 
-pub(crate) fn read_path(
-    map: &mut MapReader<'_, '_>,
-    key: &'static str,
-    base: &Path,
-) -> Option<PathBuf> {
-    Some(base.join(map.text(key)?))
+fn unless_default(value: u64, default: u64) -> Option<u64> {
+    (value != default).then_some(value)
 }
 
-fn read_url(map: &mut MapReader<'_, '_>) -> Option<String> {
-    let url = map.text("url")?.trim();
-    let not_http = "it must start with http:// or https:// and a host; name a local file with file";
-    let Some(problem) = url_problem(url, not_http) else {
-        return Some(url.to_owned());
-    };
-    map.problem("url", problem);
-    None
+pub(crate) fn path_text(path: &Path) -> String {
+    path.display().to_string()
 }
 
 /// Why a URL cannot be requested, or `None` if it can. The caller supplies `not_http`, the message
@@ -149,145 +214,45 @@ pub(crate) fn url_problem(url: &str, not_http: &'static str) -> Option<&'static 
     }
 }
 
-/// Reads the pairs under `values`.
-fn read_values(
-    map: &mut MapReader<'_, '_>,
+/// The table of the pairs that were read from `at`.
+fn table_of(
+    pairs: &[(String, String)],
     has_networks: bool,
-    problems: &Problems,
+    at: &Cursor<'_, '_>,
 ) -> Option<LookupTable> {
-    let path = map.path_of("values");
-    let node = map.node("values")?;
-    let Some(entries) = node.as_map() else {
-        problems.expected(node, &path, "a mapping of values");
-        return None;
-    };
-    let mut pairs = Vec::with_capacity(entries.len());
-    for entry in entries {
-        pairs.extend(read_pair(entry, &path, problems));
-    }
-    if pairs.len() < entries.len() {
-        return None; // The invalid entries were already reported.
-    }
-    let table = match LookupTable::new(pairs.iter().copied()) {
-        Ok(table) => table,
-        Err(error) => {
-            report(problems, node.pos, &path, &error);
+    for ((key, value), (pos, entry)) in pairs.iter().zip(at.entries()) {
+        if let Err(error) = LookupTable::check_pair(key, value) {
+            entry.report_at(pos, error.to_string());
             return None;
         }
-    };
+    }
+    let table = at.keep(LookupTable::new(
+        pairs.iter().map(|(key, value)| (&**key, &**value)),
+    ))?;
     if !has_networks {
         return Some(table);
     }
     // The table finds only equal keys, so networks also need a list, which is searched by address.
-    Some(table.with_list(networks_of(&pairs, node, &path, problems)?))
-}
-
-/// The list of a mapping `node` whose keys are networks.
-fn networks_of(
-    pairs: &[(&str, &str)],
-    node: &Node,
-    path: &str,
-    problems: &Problems,
-) -> Option<List> {
-    match snapshot_of(pairs) {
+    match snapshot_of_networks(pairs) {
         Ok(snapshot) => {
             let list = List::new(None, true);
             list.replace(snapshot.into());
-            Some(list)
+            Some(table.with_list(list))
         }
         Err(bad) => {
             // The builder is made for files, so it reports the entry's number as a line, from 1.
-            let entry = node.as_map()?.get(bad.line as usize - 1)?;
-            let path = format!("{path}.{}", shorten(&entry.key));
-            problems.at(entry.pos, &path, bad.why.replacen("line", "entry", 1));
+            let (pos, entry) = at.entries().nth(bad.line as usize - 1)?;
+            entry.report_at(pos, bad.why.replacen("line", "entry", 1));
             None
         }
     }
 }
 
-/// Builds a *snapshot*, which is the searchable form of a list's entries, from networks. An error
-/// counts entries as lines.
-fn snapshot_of(pairs: &[(&str, &str)]) -> Result<Snapshot, BadLine> {
+fn snapshot_of_networks(pairs: &[(String, String)]) -> Result<Snapshot, BadLine> {
     // Networks are not hashed, so the secret does not matter, and any value is accepted.
     let mut builder = Builder::new(true, [0; 16]);
     for ((key, value), number) in pairs.iter().zip(1..) {
         builder.add(number, key.as_bytes(), value.as_bytes(), &|_| Ok(()))?;
     }
     builder.finish()
-}
-
-fn read_pair<'e>(entry: &'e Entry, path: &str, problems: &Problems) -> Option<(&'e str, &'e str)> {
-    let path = || format!("{path}.{}", shorten(&entry.key));
-    let Some(value) = entry.value.as_text() else {
-        problems.expected(&entry.value, &path(), "a single value");
-        return None;
-    };
-    match LookupTable::check_pair(&entry.key, value) {
-        Ok(()) => Some((&entry.key, value)),
-        Err(error) => {
-            report(problems, entry.pos, &path(), &error);
-            None
-        }
-    }
-}
-
-/// Prints the keys of a lookup, indented below its name.
-pub(super) fn print(out: &mut String, from: &str, values: &LookupTable) {
-    // Writing to a string cannot fail.
-    let _ = writeln!(out, "    lookup:\n      from: {}", scalar(from));
-    let list = values.list();
-    if list.is_some_and(|list| list.has_networks) {
-        let _ = writeln!(out, "      networks: true");
-    }
-    let Some(source) = list.and_then(|list| list.source.as_ref()) else {
-        let _ = writeln!(out, "      values:");
-        for (key, value) in values.pairs() {
-            let _ = writeln!(out, "        {}: {}", scalar(key), scalar(value));
-        }
-        return;
-    };
-    for (key, value) in settings(source) {
-        let _ = writeln!(out, "      {key}: {}", scalar(&value));
-    }
-}
-
-/// The settings of a source that are not their defaults.
-pub(crate) fn settings(source: &Source) -> Vec<(&'static str, String)> {
-    let mut all = Vec::new();
-    match &source.location {
-        Location::File(file) => all.push(("file", file.display().to_string())),
-        Location::Url(remote) => {
-            all.push(("url", remote.url.clone()));
-            if remote.every_ns != EVERY_NS {
-                all.push(("every", DurationText(remote.every_ns).to_string()));
-            }
-            if remote.timeout_ns != TIMEOUT_NS {
-                all.push(("timeout", DurationText(remote.timeout_ns).to_string()));
-            }
-            if let Some(file) = &remote.token_file {
-                all.push(("token_file", file.display().to_string()));
-            }
-            if let Some(file) = &remote.ca_file {
-                all.push(("ca_file", file.display().to_string()));
-            }
-        }
-    }
-    let names = [
-        ("column", &source.column),
-        ("key_column", &source.key_column),
-        ("entries", &source.entries),
-    ];
-    for (key, value) in names {
-        all.extend(value.clone().map(|value| (key, value)));
-    }
-    if source.min_keys != 1 {
-        all.push(("min_keys", source.min_keys.to_string()));
-    }
-    if source.max_bytes != MAX_BYTES {
-        all.push(("max_size", source.max_bytes.to_string()));
-    }
-    if let Some(directory) = &source.copy_dir {
-        all.push(("copy_dir", directory.display().to_string()));
-    }
-    all
 }

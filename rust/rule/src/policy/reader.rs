@@ -88,17 +88,6 @@ impl Problems {
         });
     }
 
-    /// Whether an error was reported for the key at `path` or a key below it.
-    pub(super) fn has_at(&self, path: &str) -> bool {
-        let found = self.found.borrow();
-        let is_reported = found
-            .iter()
-            .filter_map(|error| error.key.strip_prefix(path))
-            .any(|rest| rest.is_empty() || rest.starts_with(['.', '[']));
-        // Discarded errors may have been about this key, and the file is rejected anyway.
-        is_reported || *self.more.borrow() > 0
-    }
-
     /// All keys that the last mapping with an unknown key accepts. A message lists only a few, so
     /// this is how a test compares a list of settings with the reader.
     pub fn accepted_keys(&self) -> Vec<&'static str> {
@@ -127,7 +116,7 @@ impl Problems {
 /// [`MapReader::finish`] reports the keys that were not read.
 #[derive(Debug)]
 pub struct MapReader<'d, 'p> {
-    cursor: Cursor<'d, 'p>,
+    pub(super) cursor: Cursor<'d, 'p>,
     /// Every key that a getter has asked for, present or not. `finish` accepts only these keys, and
     /// suggests corrections from them.
     known: Vec<&'static str>,
@@ -210,15 +199,6 @@ impl<'d, 'p> MapReader<'d, 'p> {
     pub fn has(&mut self, key: &'static str) -> bool {
         self.known.push(key);
         self.cursor.node.get(key).is_some()
-    }
-
-    /// Those of `keys` that are present, with or without a value. All of them count as read.
-    pub(super) fn present(&mut self, keys: &[&'static str]) -> Vec<&'static str> {
-        self.known.extend(keys);
-        keys.iter()
-            .copied()
-            .filter(|key| self.cursor.node.get(key).is_some())
-            .collect()
     }
 
     /// Reports `advice` if this obsolete key is present.

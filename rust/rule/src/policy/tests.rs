@@ -5,7 +5,7 @@ use crate::error::Place;
 use crate::limits::{MAX_DOCUMENT_BYTES, MAX_REPORTED_ERRORS};
 use crate::rule::{Algorithm, Mode, ValuePattern};
 use proptest::prelude::*;
-use yaml::Value;
+use yaml::{Node, Value};
 
 fn errors(yaml: &str) -> Vec<String> {
     match parse_limits("p.yaml", yaml) {
@@ -96,20 +96,49 @@ fn a_misspelt_key_is_refused_with_place_and_suggestion() {
 }
 
 #[test]
-fn all_errors_are_reported_in_file_order() {
-    let yaml = "limits:\n- name: a\n  rate: 10\n  descriptors: x\n- just text\n- name: [b]\n  \
-                domain: d\n  rate: 0r/s\n  descriptors: [{key: k, value: {}}, {value: v}, 7]\n";
+fn reading_stops_at_the_first_invalid_value() {
+    for (rule, start) in [
+        (
+            "just text",
+            "2:3: limits[0]: expected a mapping, found a single value",
+        ),
+        (
+            "{rate: 10, burst: x}",
+            "2:10: limits[0].rate: rate=10: no period",
+        ),
+        ("{rate: 0r/s}", "2:10: limits[0].rate: 0r/s admits nothing"),
+        (
+            "{name: [b]}",
+            "2:10: limits[0].name: expected a single value, found a list",
+        ),
+        (
+            "{descriptors: x}",
+            "2:17: limits[0].descriptors: expected a list, found a single value",
+        ),
+        (
+            "{descriptors: [7]}",
+            "2:18: limits[0].descriptors[0]: expected a mapping",
+        ),
+        (
+            "{descriptors: [{value: v}]}",
+            "2:18: limits[0].descriptors[0].key: this key is required",
+        ),
+    ] {
+        let error = error(&format!("limits:\n- {rule}\n- {{rate: 1}}"));
+        assert!(error.starts_with(&format!("p.yaml:{start}")), "{error}");
+    }
+}
+
+#[test]
+fn unknown_keys_and_conflicts_are_all_reported_in_file_order() {
+    let yaml = "limits:\n- name: a\n  rate: 1r/s\n  members: 2\n  descriptors: [{key: k}]\n\
+                - {name: b, domain: d, match: request, rte: 1r/s}\n";
     let all = errors(yaml);
     let starts = [
         "p.yaml:2:3: limits[0].domain: domain is missing",
-        "p.yaml:3:9: limits[0].rate: rate=10: no period",
-        "p.yaml:4:16: limits[0].descriptors: expected a list, found a single value",
-        "p.yaml:5:3: limits[1]: expected a mapping, found a single value",
-        "p.yaml:6:9: limits[2].name: expected a single value, found a list",
-        "p.yaml:8:9: limits[2].rate: 0r/s admits nothing",
-        "p.yaml:9:33: limits[2].descriptors[0].value: expected a single value, found a mapping",
-        "p.yaml:9:38: limits[2].descriptors[1].key: this key is required",
-        "p.yaml:9:50: limits[2].descriptors[2]: expected a mapping, found a single value",
+        "p.yaml:4:12: limits[0].members: pace and members cannot be combined",
+        "p.yaml:6:3: limits[1].rate: rate is missing",
+        "p.yaml:6:40: limits[1].rte: unknown key; did you mean rate?",
     ];
     assert_eq!(all.len(), starts.len(), "{all:#?}");
     for (line, start) in all.iter().zip(starts) {
@@ -260,7 +289,10 @@ fn empty_null_and_absent_values_are_equivalent() {
 
 #[test]
 fn a_flood_of_errors_is_cut_and_counted() {
-    let yaml = format!("limits: [{}]", vec!["7"; 500].join(", "));
+    let yaml = format!(
+        "limits: [{}]",
+        vec!["{name: a, domain: d, match: request}"; 500].join(", ")
+    );
     let all = errors(&yaml);
     assert_eq!(all.len(), MAX_REPORTED_ERRORS + 1);
     assert!(
@@ -452,7 +484,14 @@ fn flags_are_declared_with_a_default_and_named_by_rules() {
     let flag = a.switch.clone().unwrap().flag;
     assert_eq!((flag.name.as_str(), flag.default.get()), ("canary", 25));
     assert!(a.to_string().ends_with("if_flag=canary"), "{a}");
-    assert_eq!(a.to_spec().build().unwrap().0.switch, a.switch);
+    assert_eq!(
+        crate::RuleConfig::of(a)
+            .build(&policy.flags)
+            .unwrap()
+            .0
+            .switch,
+        a.switch
+    );
     // A rule's flag is in neither its identity nor its digest.
     let mut without = a.clone();
     without.switch = None;
@@ -484,7 +523,7 @@ fn an_undeclared_flag_is_rejected_with_a_suggestion() {
             "{a: off}",
             "flags.a: expected a mapping, found a single value",
         ),
-        ("[a]", "flags: expected a mapping of flags, found a list"),
+        ("[a]", "flags: expected a mapping, found a list"),
         ("{\"\": }", "a flag name must have 1 to 1024 bytes"),
     ] {
         let all = errors(&format!("flags: {flags}\nlimits: []\n"));

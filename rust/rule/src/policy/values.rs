@@ -102,6 +102,13 @@ impl<'d, T: Deserialize<'d>> Visitor<'d> for OneOrManyVisitor<T> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entries<T>(pub Vec<(String, T)>);
 
+impl<T> Entries<T> {
+    /// Whether the mapping has no key.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
 impl<T> Default for Entries<T> {
     fn default() -> Self {
         Entries(Vec::new())

@@ -221,7 +221,7 @@ limits:
 "#,
     );
     for rule in table.rules() {
-        let (again, _) = rule.to_spec().build().unwrap_or_else(|e| panic!("{e}"));
+        let (again, _) = crate::RuleConfig::of(rule).build(&[]).unwrap();
         assert_eq!(&again, rule);
         assert_eq!(again.place, rule.place.clone());
         assert!(matches!(&rule.place, Some(Place { line, .. }) if *line > 0));

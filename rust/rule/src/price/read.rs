@@ -1,20 +1,21 @@
-//! Reads the prices of a rule from a policy: its `estimate` and its `cost`.
+//! Reads and writes the prices of a rule : its `estimate` and its `cost`.
 //!
 //! The `estimate` is the hits that a request reserves when it arrives, and the `cost` is the hits
 //! that it is finally charged. A price is a whole number, the name of an attribute, or a mapping
 //! from attributes to weights. A weight is a number or the name of a lookup. For example,
 //! `{input_tokens: 3, output_tokens: 15}` charges 3 hits for each input token and 15 for each
 //! output token.
-//!
-//! An *attribute* is a named value of a request. A *lookup* is an attribute that maps another
-//! attribute through a table, such as a model to its price.
 
-use super::{Factor, Kind, Price, Term, Weight, all};
+use std::fmt;
+
+use serde::de::{Error, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::{Factor, Price, Term, Weight, all};
 use crate::attributes::{Attributes, Derivation};
-use crate::policy::yaml::{Node, nearest};
-use crate::policy::{MapReader, Problems};
+use crate::error::RuleError;
 use crate::rule::Rule;
-use crate::spec::RuleSpec;
+use crate::scalar::nearest;
 
 const TERMS_MAX: usize = 16;
 const FORMS: &str = "write a whole number in digits, an attribute, or attributes with their \
@@ -47,57 +48,67 @@ fn parse_term(attribute: &str, weight: &str) -> Result<Term, String> {
     Ok(Term { attribute, factor })
 }
 
-/// Parses any of the three forms of a price. The name of an attribute is a sum of one term with the
-/// weight 1.
-fn parse(node: &Node) -> Result<Price, String> {
-    if let Some(text) = node.as_text().map(str::trim) {
-        return Ok(match text.replace('_', "").parse() {
-            Ok(hits) => Price::Fixed(hits),
+impl<'d> Deserialize<'d> for Price {
+    fn deserialize<D: Deserializer<'d>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(PriceVisitor)
+    }
+}
+
+struct PriceVisitor;
+
+impl<'d> Visitor<'d> for PriceVisitor {
+    type Value = Price;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a whole number, an attribute, or attributes with their weights")
+    }
+
+    /// The name of an attribute is a sum of one term with the weight 1.
+    fn visit_str<E: Error>(self, text: &str) -> Result<Price, E> {
+        let text = text.trim();
+        match text.replace('_', "").parse() {
+            Ok(hits) => Ok(Price::Fixed(hits)),
             // These words would otherwise pass as the name of an attribute.
-            Err(_) if ["true", "false"].contains(&text) => return Err(FORMS.to_owned()),
-            Err(_) => Price::Sum(vec![parse_term(text, "1")?]),
-        });
+            Err(_) if ["true", "false"].contains(&text) => Err(E::custom(FORMS)),
+            Err(_) => Ok(Price::Sum(vec![parse_term(text, "1").map_err(E::custom)?])),
+        }
     }
-    let mut terms = Vec::new();
-    for entry in node.as_map().unwrap_or_default() {
-        terms.push(parse_term(
-            &entry.key,
-            entry.value.as_text().unwrap_or_default(),
-        )?);
-    }
-    // The order in which the terms are written does not make two prices differ.
-    terms.sort_by(|one, other| one.attribute.cmp(&other.attribute));
-    match terms.len() {
-        0 => Err(FORMS.to_owned()),
-        1..=TERMS_MAX => Ok(Price::Sum(terms)),
-        _ => Err(format!("a price has at most {TERMS_MAX} attributes")),
-    }
-}
 
-fn read_one(map: &mut MapReader<'_, '_>, kind: Kind) -> Option<Price> {
-    match parse(map.node(kind.key())?) {
-        Ok(price) => Some(price),
-        Err(why) => {
-            map.problem(kind.key(), why);
-            None
+    fn visit_map<A: MapAccess<'d>>(self, mut mapping: A) -> Result<Price, A::Error> {
+        let mut terms = Vec::new();
+        while let Some((attribute, weight)) = mapping.next_entry::<String, String>()? {
+            terms.push(parse_term(&attribute, &weight).map_err(Error::custom)?);
+        }
+        // The order in which the terms are written does not make two prices differ.
+        terms.sort_by(|one, other| one.attribute.cmp(&other.attribute));
+        match terms.len() {
+            0 => Err(Error::custom(FORMS)),
+            1..=TERMS_MAX => Ok(Price::Sum(terms)),
+            _ => Err(Error::custom(format!(
+                "a price has at most {TERMS_MAX} attributes"
+            ))),
         }
     }
 }
 
-/// Reads both prices into `spec`. An estimate implies `reserve`, so `reserve` must have been
-/// read already.
-pub(crate) fn read(map: &mut MapReader<'_, '_>, spec: &mut RuleSpec) {
-    spec.estimate = read_one(map, Kind::Estimate);
-    spec.cost = read_one(map, Kind::Cost);
-    if spec.estimate.is_some() && !spec.reserve {
-        // `reserve` is off although it is written, so the rule says `reserve: false`.
-        if map.has("reserve") {
-            map.problem(
-                "estimate",
-                "an estimate is reserved; remove it, or reserve: false",
-            );
+impl Serialize for Price {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Price::Fixed(hits) => to.serialize_u64(*hits),
+            Price::Sum(terms) => {
+                to.collect_map(terms.iter().map(|term| (&term.attribute, &term.factor)))
+            }
         }
-        spec.reserve = true;
+    }
+}
+
+impl Serialize for Factor {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        match self {
+            // A weight is written as text, because a float could round it.
+            Factor::Fixed(weight) => to.collect_str(weight),
+            Factor::Lookup(name) => to.serialize_str(name),
+        }
     }
 }
 
@@ -125,24 +136,12 @@ fn check_lookup(name: &str, attributes: &Attributes) -> Result<(), String> {
     }
 }
 
-/// Reports the lookups of the rule at `node` that cannot give its weights.
-pub(crate) fn check_weights(
-    node: &Node,
-    path: &str,
-    rule: &Rule,
-    attributes: &Attributes,
-    problems: &Problems,
-) {
+/// Checks that the lookups from which a rule takes weights exist and hold numbers.
+pub(crate) fn check_weights(rule: &Rule, attributes: &Attributes) -> Result<(), RuleError> {
     for (kind, price) in all(rule) {
         for name in price.terms().iter().filter_map(Term::lookup) {
-            if let Err(why) = check_lookup(name, attributes) {
-                let key = kind.key();
-                problems.at(
-                    node.get(key).unwrap_or(node).pos,
-                    &format!("{path}.{key}"),
-                    why,
-                );
-            }
+            check_lookup(name, attributes).map_err(|why| RuleError::invalid(kind.key(), why))?;
         }
     }
+    Ok(())
 }

@@ -48,7 +48,7 @@ fn a_price_is_rounded_up_once_and_saturates_also_after_it_is_printed() {
         let text = policy(&format!(
             "match: request, rate: 9r/d, estimate: b, cost: {price}"
         ));
-        let printed = policy_to_yaml(&parse_limits("test", &text).unwrap());
+        let printed = policy_to_yaml(&parse_limits("test", &text).unwrap()).unwrap();
         let read = parse_limits("test", &printed).unwrap();
         let table = RuleTable::with_attributes(read.rules, &read.attributes).unwrap();
         let pairs = entries.split(' ').filter_map(|entry| entry.split_once('='));

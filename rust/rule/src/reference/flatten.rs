@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::entry::Entry;
 use super::tree::{Branch, BranchValue, Domain, Limit, Options};
+use crate::config::{DescriptorConfig, ModeWord, RuleConfig};
 use crate::control::limiter_name;
 use crate::duration::escape_controls;
 use crate::error::{Notice, NoticeKind};
@@ -25,8 +26,7 @@ use crate::overdraft::Overdraft;
 use crate::policy::Policy;
 use crate::policy::error::PolicyError;
 use crate::precedence::never_match;
-use crate::rule::{Rule, ValuePattern};
-use crate::spec::{DescriptorSpec, RuleSpec};
+use crate::rule::{Matching, Rule, ValuePattern};
 
 /// A descriptor with its ancestors, from the root down.
 struct Item<'b> {
@@ -87,16 +87,16 @@ pub(super) fn domain(
             .collect()
     };
     for item in wanted {
-        let mut spec = match item {
-            Some(item) => spec(domain, item, options, &names, &mut taken, notices),
+        let mut config = match item {
+            Some(item) => rule_config(domain, item, options, &names, &mut taken, notices),
             None => placeholder(domain),
         };
         let branch = item.map(Item::branch);
         // The service records a cost even if it crosses the limit.
-        spec.overdraft = Overdraft::Reference;
-        spec.metadata = branch.and_then(|branch| branch.metadata.clone());
-        spec.reference = Some(reference_option(item, options));
-        match spec.build_all() {
+        config.overdraft = Some(Overdraft::Reference);
+        config.metadata = branch.and_then(|branch| branch.metadata.clone());
+        config.reference = Some(reference_option(item, options));
+        match config.build(&[]) {
             Ok((rule, rule_notices)) => {
                 notices.extend(rule_notices);
                 built.push(rule);
@@ -121,21 +121,15 @@ pub(crate) fn drop_native_notices(notices: &mut Vec<Notice>) {
 }
 
 /// A disabled rule that keeps a domain without descriptors known, for limit overrides.
-fn placeholder(domain: &Domain) -> RuleSpec {
-    RuleSpec {
+fn placeholder(domain: &Domain) -> RuleConfig {
+    RuleConfig {
         name: "no_descriptors".to_owned(),
         domain: Some(domain.name.clone()),
-        descriptors: vec![DescriptorSpec {
-            key: b"none".to_vec(),
-            value: None,
-            shared: false,
-            fallback: None,
-        }],
-        matching: Some("path".to_owned()),
-        rate: Some("1r/s".to_owned()),
-        mode: Some("disabled".to_owned()),
+        descriptors: vec![DescriptorConfig::new("none")],
+        matching: Some(Matching::Path),
+        mode: Some(ModeWord::Disabled),
         place: Some(domain.place.clone()),
-        ..RuleSpec::default()
+        ..RuleConfig::default()
     }
 }
 
@@ -246,14 +240,14 @@ impl<'b> Names<'b> {
 }
 
 /// The settings of the rule for one descriptor. `taken` has the rule names that are in use.
-fn spec(
+fn rule_config(
     domain: &Domain,
     item: &Item<'_>,
     options: Options,
     names: &Names<'_>,
     taken: &mut BTreeSet<String>,
     notices: &mut Vec<Notice>,
-) -> RuleSpec {
+) -> RuleConfig {
     let branch = item.branch();
     let path = bounded(printable(&item.chain));
     let given = item.limit().and_then(|limit| limit.name.as_deref());
@@ -272,13 +266,13 @@ fn spec(
     let quota = branch.quota || options.quota_mode;
     let mode = match rate {
         // The descriptor has no `rate_limit`, or has `unlimited: true`.
-        None => Some("unlimited"),
+        None => Some(ModeWord::Unlimited),
         // A limit of 0 that must not deny needs no counter, because `Entry::zero` marks it as
         // always exceeded.
-        Some((0, _)) if shadow || quota => Some("unlimited"),
-        Some((0, _)) => Some("deny"),
-        Some(_) if quota => Some("quota"),
-        Some(_) if shadow => Some("dry_run"),
+        Some((0, _)) if shadow || quota => Some(ModeWord::Unlimited),
+        Some((0, _)) => Some(ModeWord::Deny),
+        Some(_) if quota => Some(ModeWord::Quota),
+        Some(_) if shadow => Some(ModeWord::DryRun),
         Some(_) => None,
     };
     let mut replaces = Vec::new();
@@ -294,19 +288,19 @@ fn spec(
             });
         }
     }
-    RuleSpec {
+    RuleConfig {
         domain: Some(domain.name.clone()),
         limiter: Some(limiter),
         descriptors: item.chain.iter().map(|branch| entry(branch)).collect(),
-        matching: Some("path".to_owned()),
+        matching: Some(Matching::Path),
         replaces,
         // A native rate cannot be 0. For such a limit, the mode has the effect instead.
-        rate: rate.map(|(requests, unit)| format!("{}r/{unit}", requests.max(1))),
-        mode: mode.map(str::to_owned),
+        rate: rate.and_then(|(requests, unit)| format!("{}r/{unit}", requests.max(1)).parse().ok()),
+        mode,
         metric_values: metric_values(item),
         place: Some(branch.place.clone()),
         name,
-        ..RuleSpec::default()
+        ..RuleConfig::default()
     }
 }
 
@@ -328,18 +322,17 @@ fn metric_values(item: &Item<'_>) -> Vec<String> {
 }
 
 /// The descriptor entry for one level. An absent value and `*` both match any value.
-fn entry(branch: &Branch) -> DescriptorSpec {
+fn entry(branch: &Branch) -> DescriptorConfig {
     let pattern = match &branch.value {
         BranchValue::Exact(value) => Some(ValuePattern::Exact(value.clone().into_bytes())),
         BranchValue::Wildcard(prefix) if prefix.is_empty() => Some(ValuePattern::Any),
         BranchValue::Wildcard(prefix) => Some(ValuePattern::Prefix(prefix.clone().into_bytes())),
         BranchValue::Absent => None,
     };
-    DescriptorSpec {
-        key: branch.key.clone().into_bytes(),
-        value: pattern.map(|pattern| pattern.text()),
+    DescriptorConfig {
+        value: pattern.map(|pattern| String::from_utf8_lossy(&pattern.text()).into_owned()),
         shared: branch.shared,
-        fallback: None,
+        ..DescriptorConfig::new(&branch.key)
     }
 }
 

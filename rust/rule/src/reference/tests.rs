@@ -4,7 +4,7 @@ use super::*;
 use crate::error::NoticeKind;
 use crate::key::{Key, KeyHasher};
 use crate::matches::Matches;
-use crate::policy::{parse_limits, policy_to_yaml, to_yaml};
+use crate::policy::{parse_limits, policy_to_yaml};
 use crate::rule::Mode;
 use crate::table::{RuleIdx, RuleTable};
 

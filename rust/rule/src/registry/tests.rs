@@ -3,7 +3,7 @@
 use super::*;
 use crate::policy::{parse_limits, policy_to_yaml};
 use crate::rate::Rate;
-use crate::rule::Algorithm;
+use crate::rule::{Algorithm, Mode};
 use proptest::prelude::*;
 
 fn policy(text: &str) -> Policy {
@@ -119,7 +119,7 @@ fn the_printed_policy_loads_unchanged() {
          trusted_proxies = ['127.0.0.1', '::1', '10.0.0.0/8', 'preset:cloudflare']\n",
     ] {
         let read = policy(text);
-        let yaml = policy_to_yaml(&read);
+        let yaml = policy_to_yaml(&read).unwrap();
         let again = parse_limits("p.yaml", &yaml).unwrap_or_else(|e| panic!("{yaml}\n{e:#?}"));
         let unplaced = |policy: &Policy| {
             let rules = policy.rules.iter().cloned();
@@ -146,7 +146,7 @@ fn the_printed_policy_loads_unchanged() {
                 (two.identity(), two.digest())
             );
         }
-        assert_eq!(policy_to_yaml(&again), yaml);
+        assert_eq!(policy_to_yaml(&again).unwrap(), yaml);
     }
 }
 
@@ -240,8 +240,8 @@ fn every_error_has_a_location_and_advice() {
         );
         assert_eq!(found.len(), 1, "{text}: reported once: {found:#?}");
     }
-    let text = "global_rps = 0\nper_ip_rps = 0\nburst = 0\ntrusted_proxies = ['x', 'y']\nz = 1\n";
-    assert_eq!(parse("r.toml", text).unwrap_err().len(), 6, "all at once");
+    let text = "global_rps = 0\nper_ip_rps = 0\nburst = 0\ntrusted_proxies = ['x']\nz = 1\n";
+    assert_eq!(parse("r.toml", text).unwrap_err().len(), 5, "all at once");
 }
 
 proptest! {

@@ -537,7 +537,7 @@ proptest! {
     #[test]
     fn a_printed_policy_loads_unchanged(policy in any_policy()) {
         let first = read(&policy)?;
-        let text = policy_to_yaml(&first);
+        let text = policy_to_yaml(&first).unwrap();
         let again = parse_limits("q.yaml", &text)
             .map_err(|e| TestCaseError::fail(format!("{text}\n{e:#?}")))?;
         let unplaced = |rule: &Rule| Rule { place: None, ..rule.clone() };
@@ -552,7 +552,7 @@ proptest! {
             all.map(|f| (f.name.clone(), f.default, f.by.clone())).collect::<Vec<_>>()
         };
         prop_assert_eq!(flags(&again), flags(&first));
-        prop_assert_eq!(policy_to_yaml(&again), text);
+        prop_assert_eq!(policy_to_yaml(&again).unwrap(), text);
     }
 }
 

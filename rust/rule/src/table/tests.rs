@@ -2,33 +2,34 @@
 
 use super::*;
 use crate::Key;
+use crate::config::{DescriptorConfig, ErrorBudget, ModeWord, RuleConfig};
+use crate::duration::DurationText;
 use crate::error::Place;
 use crate::key::KeyHasher;
+use crate::rule::Sliding;
 use crate::rule::ValuePattern;
-use crate::spec::{DescriptorSpec, RuleSpec};
 use proptest::prelude::*;
 
 type Entries<'a> = Vec<(&'a [u8], &'a [u8])>;
 
-fn spec(name: &str, entries: &[(&str, &str)], rate: &str) -> RuleSpec {
-    RuleSpec {
+fn spec(name: &str, entries: &[(&str, &str)], rate: &str) -> RuleConfig {
+    RuleConfig {
         name: name.into(),
         domain: Some("d".into()),
-        rate: Some(rate.into()),
+        rate: Some(rate.parse().unwrap()),
         descriptors: entries
             .iter()
-            .map(|(key, value)| DescriptorSpec {
-                key: key.as_bytes().to_vec(),
-                value: Some(value.as_bytes().to_vec()),
-                ..DescriptorSpec::default()
+            .map(|(key, value)| DescriptorConfig {
+                value: Some((*value).to_owned()),
+                ..DescriptorConfig::new(*key)
             })
             .collect(),
-        ..RuleSpec::default()
+        ..RuleConfig::default()
     }
 }
 
 fn rule(name: &str, entries: &[(&str, &str)]) -> Rule {
-    spec(name, entries, "10r/s").build().unwrap().0
+    spec(name, entries, "10r/s").build(&[]).unwrap().0
 }
 
 fn matched(table: &RuleTable, entries: &[(&str, &str)]) -> Vec<RuleIdx> {
@@ -81,10 +82,9 @@ fn disabled_rules_match_nothing_and_deny_rules_match() {
 #[test]
 fn values_that_are_not_utf8_match_and_hash_like_any_other() {
     let address: &[u8] = &[0xC0, 0x00, 0x02, 0xFF];
-    let [any, mut exact] =
-        ["any", "exact"].map(|name| spec(name, &[("binary_remote_addr", "*")], "1r/s"));
-    exact.descriptors[0].value = Some(address.to_vec());
-    let rules = vec![any.build().unwrap().0, exact.build().unwrap().0];
+    let [any, mut exact] = ["any", "exact"].map(|name| rule(name, &[("binary_remote_addr", "*")]));
+    exact.descriptors[0].value = ValuePattern::Exact(address.to_vec());
+    let rules = vec![any, exact];
     let table = RuleTable::build(rules).unwrap();
     let entries: [(&[u8], &[u8]); 1] = [(b"binary_remote_addr", address)];
     let mut out = Matches::new();
@@ -195,13 +195,13 @@ fn duplicate_counters_are_rejected_with_both_locations() {
 #[test]
 fn the_identity_covers_the_shape_and_nothing_else() {
     let mut base = spec("r", &[("ip", "*"), ("path", "/a*")], "60r/m");
-    base.window = Some("1m".into());
-    let id = |spec: &RuleSpec| spec.build().unwrap_or_else(|e| panic!("{e}")).0.identity();
-    let same: [&dyn Fn(&mut RuleSpec); 7] = [
-        &|s| s.rate = Some("2r/s".into()),
-        &|s| s.mode = Some("dry_run".into()),
-        &|s| s.cardinality = Some("5".into()),
-        &|s| s.error_budget = Some("5%".into()),
+    base.window = seconds(60);
+    let id = |spec: &RuleConfig| spec.build(&[]).unwrap().0.identity();
+    let same: [&dyn Fn(&mut RuleConfig); 7] = [
+        &|s| s.rate = Some("2r/s".parse().unwrap()),
+        &|s| s.mode = Some(ModeWord::DryRun),
+        &|s| s.cardinality = Some(5),
+        &|s| s.error_budget = Some(ErrorBudget(50_000)),
         &|s| s.place = Some(Place::new("x", 1, 1)),
         &|s| (s.name, s.limiter) = ("q".into(), Some("r".into())),
         &|s| s.descriptors.reverse(),
@@ -209,15 +209,15 @@ fn the_identity_covers_the_shape_and_nothing_else() {
     for (i, change) in same.iter().enumerate() {
         assert_eq!(with_base(&base, change), id(&base), "change {i}");
     }
-    let other: [&dyn Fn(&mut RuleSpec); 9] = [
+    let other: [&dyn Fn(&mut RuleConfig); 9] = [
         &|s| s.domain = Some("e".into()),
         &|s| s.name = "q".into(),
-        &|s| s.window = Some("2m".into()),
-        &|s| s.sliding = Some("weighted".into()),
-        &|s| s.bucket = Some("1s".into()),
-        &|s| s.sliding = Some("strict".into()),
-        &|s| (s.window, s.burst) = (None, Some("60".into())),
-        &|s| s.descriptors[1].value = Some(b"/a".to_vec()),
+        &|s| s.window = seconds(120),
+        &|s| s.sliding = Some(Sliding::Weighted),
+        &|s| s.bucket = seconds(1),
+        &|s| s.sliding = Some(Sliding::Strict),
+        &|s| (s.window, s.burst) = (None, Some(60)),
+        &|s| s.descriptors[1].value = Some("/a".into()),
         &|s| s.descriptors[1].value = None,
     ];
     let mut seen: Vec<CounterIdentity> = other.iter().map(|c| with_base(&base, c)).collect();
@@ -230,7 +230,7 @@ fn the_identity_covers_the_shape_and_nothing_else() {
     let [slow, fast, raised] = ["50r/m", "40r/s", "60r/m"].map(|rate| {
         let mut spec = spec(rate, &[("ip", "*")], rate);
         spec.limiter = Some("shared".into());
-        spec.build().unwrap().0
+        spec.build(&[]).unwrap().0
     });
     let key = |rule: &Rule| KeyHasher::new([1; 16]).key(&rule.identity(), &[(b"ip", b"x")], 0);
     assert!(key(&slow) != key(&fast) && slow.digest() != raised.digest());
@@ -238,10 +238,14 @@ fn the_identity_covers_the_shape_and_nothing_else() {
     assert_eq!(matched(&table, &[("ip", "x")]), [0, 1]);
 }
 
-fn with_base(base: &RuleSpec, change: &dyn Fn(&mut RuleSpec)) -> CounterIdentity {
+fn seconds(count: u64) -> Option<DurationText> {
+    Some(DurationText(count * 1_000_000_000))
+}
+
+fn with_base(base: &RuleConfig, change: &dyn Fn(&mut RuleConfig)) -> CounterIdentity {
     let mut other = base.clone();
     change(&mut other);
-    other.build().unwrap_or_else(|e| panic!("{e}")).0.identity()
+    other.build(&[]).unwrap().0.identity()
 }
 
 #[test]
@@ -254,16 +258,16 @@ fn identities_are_pinned_across_members_and_versions() {
         &[("path", "/a*"), ("ip", "*"), ("verb", "GET")],
         "600r/m",
     );
-    let rule = rule.build().unwrap().0;
+    let rule = rule.build(&[]).unwrap().0;
     assert_eq!(
         rule.identity().to_string(),
         "10eff723b6df091a51d4536f85dc51a9"
     );
     assert_eq!(rule.digest().to_string(), "663f259774364652");
     let mut bucket = spec("b", &[("ip", "*")], "50r/s");
-    bucket.burst = Some("100".into());
+    bucket.burst = Some(100);
     assert_eq!(
-        bucket.build().unwrap().0.identity().to_string(),
+        bucket.build(&[]).unwrap().0.identity().to_string(),
         "edfc1b67abd1c630d11923d66dfe594b"
     );
     let hasher = KeyHasher::derived_from_cluster("prod");

@@ -83,7 +83,7 @@ fn notations_match_what_they_say_and_their_own_text_with_and_without_the_index()
             let text = format!("{start}only_if: [{{'{key}': '{pattern}'}}]\n");
             let policy = parse_limits("p.yaml", &text).expect(pattern);
             assert_eq!(policy.notices, [], "{pattern}");
-            let printed = parse_limits("p.yaml", &policy_to_yaml(&policy)).expect(pattern);
+            let printed = parse_limits("p.yaml", &policy_to_yaml(&policy).unwrap()).expect(pattern);
             for policy in [policy, printed] {
                 for value in matching.split_whitespace().chain([pattern]) {
                     assert!(applies(&policy, &[(key, value)]), "{pattern} {value}");

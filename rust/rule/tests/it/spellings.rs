@@ -1,6 +1,6 @@
 //! Ordinary spellings of values and files, and the options that must survive printing.
 
-use gabion_rule::options::differences;
+use gabion_rule::config::differences;
 use gabion_rule::policy::{Policy, parse_file, parse_limits, policy_to_yaml};
 use gabion_rule::reference::{self, Options, SourceFile};
 use gabion_rule::{Algorithm, Overdraft, Rule, RuleTable, parse_duration_ns, parse_size_bytes};
@@ -11,7 +11,7 @@ fn policy(settings: &str) -> String {
 
 /// Checks that a rule loads again from its printed form.
 fn round_trip(policy: &Policy) -> Rule {
-    let (printed, rule) = (policy_to_yaml(policy), &policy.rules[0]);
+    let (printed, rule) = (policy_to_yaml(policy).expect("YAML"), &policy.rules[0]);
     let mut again = parse_limits("p.yaml", &printed).expect(&printed);
     again.rules[0].place.clone_from(&rule.place);
     assert_eq!(

@@ -1,15 +1,15 @@
 //! Parses rules for the simulator, from a policy file or from lines of `NAME setting=value ..`.
 //!
-//! Both forms go through the production parser's [`RuleSpec`], and every error has a line and a
+//! Both forms go through the production parser's [`RuleConfig`], and every error has a line and a
 //! column. Conditions, tiers and descriptors are not evaluated: simulated keys are numbers.
 
 use gabion_node::bound_at_rest_hits;
-use gabion_rule::options::{Draft, directive_options};
+use gabion_rule::config::{DIRECTIVE_OPTIONS, PaceWord};
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::policy::{PolicyError, parse_limits};
 use gabion_rule::{
-    Algorithm, DescriptorSpec, DurationText, Mode, Notice, Overdraft, Pace, Rule, RuleError,
-    RuleSpec, Sliding,
+    Algorithm, DescriptorConfig, DurationText, Mode, Notice, Overdraft, Pace, Rule, RuleConfig,
+    Sliding,
 };
 use gabion_sim::config::{SimRule, WorldConfig};
 use gabion_sim::scenario::{ScenarioError, validate};
@@ -208,68 +208,66 @@ fn read_lines(text: &str, members: usize) -> Result<Vec<Built>, Vec<RuleFault>> 
 
 fn read_line(words: &[Word<'_>], members: usize) -> Result<Built, Vec<RuleFault>> {
     let mut faults = Vec::new();
-    let mut draft = Draft::default();
-    draft.spec = RuleSpec {
-        domain: Some("simulator".to_owned()),
-        descriptors: vec![DescriptorSpec {
-            key: b"key".to_vec(),
-            ..DescriptorSpec::default()
-        }],
-        ..RuleSpec::default()
-    };
     let (name, settings) = words.split_at(1);
     let name = &name[0];
     if name.text.contains('=') {
         let message = "the first word is the rule's name, of letters, digits, - and _".to_owned();
         faults.push(name.fault("name", message, None));
     }
-    draft.spec.name = name.text.to_owned();
-    for (at, word) in settings.iter().enumerate() {
-        if let Err(fault) = set(&mut draft, word, &settings[..at]) {
-            faults.push(fault);
+    let mut options = Vec::new();
+    for word in settings {
+        match option_of(word, &options) {
+            Ok(option) => options.push(option),
+            Err(fault) => faults.push(fault),
         }
-    }
-    let spec = &mut draft.spec;
-    if spec.pace.as_deref() == Some("strict") && spec.members.is_none() {
-        spec.members = Some(members.to_string());
     }
     if !faults.is_empty() {
         return Err(faults);
     }
-    match draft.build() {
-        Ok(built) => Ok(built),
-        Err(errors) => Err(errors.iter().map(|error| of_rule(error, words)).collect()),
+    let mut config = RuleConfig::from_options(&options)
+        .map_err(|error| vec![fault_at(&error.key, error.message, words)])?;
+    config.name = name.text.to_owned();
+    config.domain.get_or_insert_with(|| "simulator".to_owned());
+    config.descriptors = vec![DescriptorConfig::new("key")];
+    if config.pace == Some(PaceWord::Strict) && config.members.is_none() {
+        config.members = u32::try_from(members).ok();
     }
+    config.build(&[]).map_err(|errors| {
+        let errors = errors.iter();
+        errors
+            .map(|error| fault_at(error.setting(), error.to_string(), words))
+            .collect()
+    })
 }
 
 /// Locates a parser error at the word that it concerns.
-fn of_rule(error: &RuleError, words: &[Word<'_>]) -> RuleFault {
-    let setting = error.setting();
+fn fault_at(setting: &str, message: String, words: &[Word<'_>]) -> RuleFault {
     let is = |word: &&Word<'_>| {
         let named = word.text.split_once('=');
         named.is_some_and(|(name, _)| name == setting)
     };
     let word = words.iter().find(is).unwrap_or(&words[0]);
-    word.fault(setting, error.to_string(), None)
+    word.fault(setting, message, None)
 }
 
-fn set(draft: &mut Draft, word: &Word<'_>, earlier: &[Word<'_>]) -> Result<(), RuleFault> {
+fn option_of<'t>(
+    word: &Word<'t>,
+    earlier: &[(&str, &str)],
+) -> Result<(&'t str, &'t str), RuleFault> {
     let Some((setting, value)) = word.text.split_once('=') else {
         let message = "it is not an option; write setting=value, like rate=10/s".to_owned();
         return Err(word.fault("", message, None));
     };
-    let Some(option) = directive_options().find(|option| option.key == setting) else {
+    if !DIRECTIVE_OPTIONS.contains(&setting) {
         let message = format!("\"{setting}\" is not a rule option here");
-        let near = nearest(setting, directive_options().map(|option| option.key));
+        let near = nearest(setting, DIRECTIVE_OPTIONS);
         return Err(word.fault(setting, message, near));
-    };
-    let mut earlier = earlier.iter().filter_map(|word| word.text.split_once('='));
-    if let Some((_, first)) = earlier.find(|(key, _)| *key == setting) {
+    }
+    if let Some((_, first)) = earlier.iter().find(|(key, _)| *key == setting) {
         let message = format!("{setting} is {first} already; keep one of them");
         return Err(word.fault(setting, message, None));
     }
-    draft.set(option, value);
-    Ok(())
+    Ok((setting, value))
 }
 
 fn to_simulated((rule, notices): &Built, members: usize) -> Understood {
@@ -381,9 +379,9 @@ fn describe(rule: &SimRule) -> String {
 /// Formats a rule in line syntax.
 fn format_line(rule: &Rule) -> String {
     let mut line = rule.name.clone();
-    for option in directive_options().filter(|o| !["domain", "limiter", "mode"].contains(&o.key)) {
-        if let Some(value) = option.unless_default(rule) {
-            line += &format!(" {}={value}", option.key);
+    for (key, value) in RuleConfig::of(rule).options() {
+        if DIRECTIVE_OPTIONS.contains(&key) && !["domain", "limiter", "mode"].contains(&key) {
+            line += &format!(" {key}={value}");
         }
     }
     line

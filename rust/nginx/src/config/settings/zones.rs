@@ -97,15 +97,15 @@ impl Settings {
         }
         if self.rules.len() >= RULES_MAX {
             let why = format!("more than {RULES_MAX} rules");
-            return Err(ConfError::new("gabion_limit_rule", &words.spec.name, why));
+            return Err(ConfError::new("gabion_limit_rule", &words.config.name, why));
         }
         // Gives `reserve=0` without `cost=` a cost of 1.
         costs.complete();
         if costs != Costs::default() {
-            self.costs.insert(words.spec.name.clone(), costs);
+            self.costs.insert(words.config.name.clone(), costs);
         }
         if is_local {
-            self.sharing.local_rules.insert(words.spec.name.clone());
+            self.sharing.local_rules.insert(words.config.name.clone());
         }
         self.rules.push(words);
         Ok(())

@@ -53,7 +53,7 @@ descriptors:
     assert_eq!(policy.rules[1].name, "named");
     let quota: Vec<bool> = policy.rules.iter().map(|rule| rule.quota).collect();
     assert_eq!(quota, [false, true, false]);
-    let again = parse_limits("again", &to_yaml(&policy.rules)).unwrap();
+    let again = parse_limits("again", &policy_to_yaml(&policy).unwrap()).unwrap();
     assert!(again.rules[1].quota && again.rules[1].mode == Mode::DryRun);
     let all = Options {
         shadow_mode: true,
@@ -104,7 +104,7 @@ descriptors:
 fn metric_values(text: &str) -> Vec<(String, String)> {
     let policy = load(text);
     assert_eq!(notices(&policy), Vec::<String>::new());
-    let again = parse_limits("again", &to_yaml(&policy.rules)).unwrap();
+    let again = parse_limits("again", &policy_to_yaml(&policy).unwrap()).unwrap();
     let values = |rule: &crate::Rule| (rule.name.clone(), rule.metric_values.join(","));
     let read = policy.rules.iter().map(values).collect();
     assert_eq!(again.rules.iter().map(values).collect::<Vec<_>>(), read);
@@ -298,7 +298,7 @@ descriptors:
 "#,
     );
     let json = r#"{"a": [1, "2", "2", 16, 1.5, true, "no", null, "nan"], "b": {"c": "\"\u000a"}}"#;
-    let imported = parse_limits("n.yaml", &policy_to_yaml(&policy)).unwrap();
+    let imported = parse_limits("n.yaml", &policy_to_yaml(&policy).unwrap()).unwrap();
     for policy in [policy, imported] {
         assert_eq!(policy.rules[0].metadata.as_deref(), Some(json));
     }
@@ -312,7 +312,7 @@ fn a_calendar_month_keeps_its_limit_and_has_its_own_counters() {
     let thirty_days = policy.rules[0].identity();
     use_calendar_months(&mut policy);
     assert_ne!(policy.rules[0].identity(), thirty_days);
-    let native = policy_to_yaml(&policy);
+    let native = policy_to_yaml(&policy).unwrap();
     let imported = parse_limits("n.yaml", &native).unwrap();
     assert_eq!(imported.rules[0].algorithm, policy.rules[0].algorithm);
     assert_eq!(imported.rules[0].algorithm.limit(), 900);

@@ -191,7 +191,7 @@ proptest! {
         }
         let policy = load(&text);
         let table = table(&policy);
-        let printed = policy_to_yaml(&policy);
+        let printed = policy_to_yaml(&policy).unwrap();
         let native = parse_limits("n.yaml", &printed)
             .unwrap_or_else(|errors| panic!("{errors:#?}\n{printed}"));
         let native = super::table(&native);

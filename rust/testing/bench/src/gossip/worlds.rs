@@ -258,6 +258,7 @@ fn heal(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::gossip::PaceWord;
 
     #[test]
     fn a_small_burst_is_checked_against_its_target() {

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_admin::api::routes::{Method, ROUTES, Route};
-use gabion_rule::options::OPTIONS;
+use gabion_rule::RuleConfig;
+use gabion_rule::policy::keys_of;
 use gabion_testkit::process::without_settings;
 use gabion_testkit::{Scratch, source_root};
 
@@ -15,7 +16,8 @@ use super::ideal::{Ideal, Verdict};
 use super::scenario::{Member, Scenario, Step, word};
 
 /// Options that the generator leaves out, and why.
-const NOT_DRAWN: [(&str, &str); 5] = [
+const NOT_DRAWN: [(&str, &str); 6] = [
+    ("name", "every rule has one"),
     ("domain", "every rule has one"),
     (
         "descriptors",
@@ -50,12 +52,11 @@ fn is_feature(name: &str) -> bool {
 
 #[test]
 fn every_rule_option_is_drawn_or_has_a_reason() {
-    for option in OPTIONS {
-        let has_reason = NOT_DRAWN.iter().any(|(key, _)| *key == option.key);
+    for &option in keys_of::<RuleConfig>() {
+        let has_reason = NOT_DRAWN.iter().any(|(key, _)| *key == option);
         assert!(
-            is_feature(option.key) != has_reason,
-            "`{}` needs a row in FEATURES of draw/rules.rs, or else in NOT_DRAWN",
-            option.key
+            is_feature(option) != has_reason,
+            "`{option}` needs a row in FEATURES of draw/rules.rs, or else in NOT_DRAWN"
         );
     }
 }

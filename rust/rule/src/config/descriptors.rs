@@ -1,14 +1,9 @@
-//! Validates a rule's descriptors and their fallbacks.
+//! Converts a rule's descriptors and their fallbacks.
 //!
-//! A rule's *descriptor* lists the keys that it counts by, each with an optional pattern for the
-//! value: exact, any, or a prefix such as `abc*`. A *fallback* is the value under which a request
-//! is counted if its own is absent, or is not among the `known` values.
-//!
-//! This is one part of building a rule from its settings. Errors are collected, so that all are
-//! reported together. A value that looks like a wildcard but is matched literally only gets a
-//! notice.
+//! A value that looks like a wildcard but is matched literally only gets a notice.
 
-use super::{DescriptorSpec, Validator};
+use super::DescriptorConfig;
+use super::build::Validator;
 use crate::duration::shorten;
 use crate::error::{NoticeKind, RuleError};
 use crate::limits::{MAX_DESCRIPTOR_ENTRIES, MAX_KNOWN, MAX_NAME_BYTES, MAX_VALUE_BYTES};
@@ -16,30 +11,51 @@ use crate::rule::{DescriptorPattern, Fallback, Matching, ValuePattern};
 
 impl Validator<'_> {
     // spec: rule-8, rule-9
-    pub(super) fn descriptors(&mut self, matching: Matching) -> Vec<DescriptorPattern> {
-        let spec = self.spec;
+    pub(super) fn descriptors(&mut self) -> Vec<DescriptorPattern> {
+        let config = self.config;
+        let matching = config.matching.unwrap_or_default();
         let setting = "descriptors";
-        if spec.descriptors.is_empty() && matching != Matching::Request {
+        if config.descriptors.is_empty() && matching != Matching::Request {
             let hint = "at least one key to count by";
             self.errors.push(RuleError::Missing { setting, hint });
         }
-        if spec.descriptors.len() > MAX_DESCRIPTOR_ENTRIES {
+        if config.descriptors.len() > MAX_DESCRIPTOR_ENTRIES {
             self.errors.push(RuleError::OutOfRange {
                 setting,
-                text: format!("{} entries", spec.descriptors.len()),
+                text: format!("{} entries", config.descriptors.len()),
                 why: format!("a descriptor has at most {MAX_DESCRIPTOR_ENTRIES}"),
             });
         }
-        let entries = spec.descriptors.iter().take(MAX_DESCRIPTOR_ENTRIES);
-        entries
-            .map(|entry| self.descriptor(matching, entry))
-            .collect()
+        let entries = config.descriptors.iter().take(MAX_DESCRIPTOR_ENTRIES);
+        let patterns = Vec::from_iter(entries.map(|entry| self.descriptor(matching, entry)));
+        self.check_metric_values(&patterns);
+        patterns
     }
 
-    fn descriptor(&mut self, matching: Matching, entry: &DescriptorSpec) -> DescriptorPattern {
+    /// Rejects keys whose value cannot vary: their one series would duplicate the rule's.
+    // spec: rule-32
+    fn check_metric_values(&mut self, patterns: &[DescriptorPattern]) {
+        for key in &self.config.metric_values {
+            let hint = "keys of the rule's descriptors without value, or with one that ends in *";
+            let varies = patterns.iter().any(|pattern| {
+                let is_exact = matches!(pattern.value, ValuePattern::Exact(_));
+                pattern.key == key.as_bytes() && !pattern.shared && !is_exact
+            });
+            if !varies {
+                self.errors.push(RuleError::Malformed {
+                    setting: "metric_values",
+                    text: shorten(key),
+                    why: "no descriptor entry of this key has values that vary".to_owned(),
+                    hint,
+                });
+            }
+        }
+    }
+
+    fn descriptor(&mut self, matching: Matching, entry: &DescriptorConfig) -> DescriptorPattern {
         let setting = "descriptors";
-        let key = String::from_utf8_lossy(&entry.key).into_owned();
-        let value = entry.value.as_deref();
+        let key = entry.key.clone();
+        let value = entry.value.as_deref().map(str::as_bytes);
         if entry.key.is_empty() {
             let hint = "a descriptor key";
             self.errors.push(RuleError::Missing { setting, hint });
@@ -84,15 +100,22 @@ impl Validator<'_> {
             }
             _ => {}
         }
-        if let Some(given) = &entry.fallback {
-            pattern.fallback = Some(self.fallback(&pattern, given));
+        if let Some(value) = &entry.fallback {
+            pattern.fallback = Some(self.fallback(&pattern, value, &entry.known));
+        } else if !entry.known.is_empty() {
+            self.errors.push(RuleError::Malformed {
+                setting,
+                text: shorten(&entry.key),
+                why: "known requires fallback".to_owned(),
+                hint: "a fallback, or leave known out",
+            });
         }
         pattern
     }
 
     /// Validates a descriptor's fallback, and sorts its known values.
     // spec: pol-6
-    fn fallback(&mut self, part: &DescriptorPattern, given: &Fallback) -> Fallback {
+    fn fallback(&mut self, part: &DescriptorPattern, value: &str, known: &[String]) -> Fallback {
         let setting = "descriptors";
         if part.value != ValuePattern::Any {
             self.errors.push(RuleError::Malformed {
@@ -102,7 +125,7 @@ impl Validator<'_> {
                 hint: "the good values in known instead of value",
             });
         }
-        let mut values = std::iter::once(&given.value).chain(&given.known);
+        let mut values = known.iter().map(String::as_str).chain([value]);
         if values.any(|value| value.is_empty() || value.len() > MAX_VALUE_BYTES) {
             self.errors.push(RuleError::OutOfRange {
                 setting,
@@ -110,19 +133,19 @@ impl Validator<'_> {
                 why: format!("fallback and known values have 1 to {MAX_VALUE_BYTES} bytes"),
             });
         }
-        if given.known.len() > MAX_KNOWN {
+        if known.len() > MAX_KNOWN {
             self.errors.push(RuleError::OutOfRange {
                 setting,
-                text: format!("{} known values", given.known.len()),
+                text: format!("{} known values", known.len()),
                 why: format!("there are at most {MAX_KNOWN}; use a lookup attribute for more"),
             });
         }
-        let mut known = given.known.clone();
+        let mut known = Vec::from_iter(known.iter().map(|value| value.clone().into_bytes()));
         // Requests find their value by a binary search.
         known.sort();
         known.dedup();
         Fallback {
-            value: given.value.clone(),
+            value: value.into(),
             known,
         }
     }

@@ -17,9 +17,8 @@ only_if: [{path: }]
 only_if: [{path: []}]
   4:74: only_if[0].path: the list is empty; it would never match
 only_if: [{path: [a, {b: c}]}]
-  4:78: only_if[0].path[1]: expected a pattern, found a mapping
+  4:78: only_if[0].path[1]: expected a single value, found a mapping
 except_if: [{ip: {nets: [10.0.0.0/8]}}]
-  4:74: except_if[0].ip.networks: this key is required; write patterns directly, without a mapping
   4:75: except_if[0].ip.nets: unknown key; expected one of: networks
 except_if: [{ip: {networks: [10.0.0.1/8]}}]
   4:86: except_if[0].ip.networks[0]: networks=10.0.0.1/8: host bits are set:
@@ -28,8 +27,9 @@ except_if: [{ip: {networks: [here]}}]
   4:86: except_if[0].ip.networks[0]: networks=here: it is not an address; write an address
     (192.0.2.1, 2001:db8::1), a network (10.0.0.0/8) or preset:NAME
 except_if: [{ip: {networks: [preset:cloudflar]}}]
-  4:86: except_if[0].ip.networks[0]: preset:cloudflar is not one of: preset:private,
-    preset:loopback, preset:link-local, preset:cloudflare; did you mean preset:cloudflare?
+  4:86: except_if[0].ip.networks[0]: networks=preset:cloudflar is not known (did you mean
+    preset:cloudflare?); it is one of preset:private, preset:loopback, preset:link-local,
+    preset:cloudflare
 except_if: [{ip: {networks: []}}]
   4:85: except_if[0].ip.networks: the list is empty; it would never match
 ony_if: [{path: /a}]
@@ -39,20 +39,21 @@ if_flag: skp
 if_flag: skip, unless_flag: skip
   4:85: unless_flag: if_flag and unless_flag cannot be combined; keep one of the two
 flag: skip
-  4:63: flag: write if_flag, which applies the rule while the flag is on, or unless_flag
+  4:57: flag: unknown key; write if_flag, which applies the rule while the flag is on, or
+    unless_flag
 tiers: 5
   4:64: tiers: expected a mapping, found a single value; write tiers: {by: plan, rates: {pro:
     5000r/m}}
 tiers: {rates: {a: 1r/s}}
-  4:64: tiers.by: this key is required
+  4:64: tiers.by: this key is required; write tiers: {by: plan, rates: {pro: 5000r/m}}
 tiers: {by: plan}
-  4:64: tiers.rates: this key is required: a rate for each value
+  4:64: tiers.rates: this key is required; write tiers: {by: plan, rates: {pro: 5000r/m}}
 tiers: {by: plan, rates: {}}
   4:64: tiers: tiers is missing: by: the attribute, and rates: a rate for each value
 tiers: {by: plan, rates: [a]}
-  4:82: tiers.rates: expected a mapping of values to rates, found a list
+  4:82: tiers.rates: expected a mapping, found a list
 tiers: {by: plan, rates: {a: [b]}}
-  4:86: tiers.rates.a: expected a rate, found a list
+  4:86: tiers.rates.a: expected a single value, found a list
 tiers: {by: plan, rates: {a: fast}}
   4:83: tiers: tiers=a: rate=fast: no period; write a rate like 100r/s, 0.5r/m, 10/h (units s m h d
     w mo y); write a rate that gives at least one hit in the rule's window
@@ -60,20 +61,20 @@ tiers: {by: plan, rates: {a: 1r/m}}
   4:83: tiers: tiers=a: 1r/m over 1s is less than one hit; write window=1m or longer; write a rate
     that gives at least one hit in the rule's window
 tiers: {by: plan, rates: {"": 1r/s}}
-  4:83: tiers.rates: a tier's value is empty; the rule's own rate applies to such requests
+  4:82: tiers.rates: a tier's value is empty; the rule's own rate applies to such requests
 tiers: {by: plan, rate: {a: 1r/s}}
-  4:64: tiers.rates: this key is required: a rate for each value
+  4:64: tiers.rates: this key is required; write tiers: {by: plan, rates: {pro: 5000r/m}}
   4:75: tiers.rate: unknown key; did you mean rates?
 last: maybe
   4:63: last: maybe is neither true nor false
 charge: late
   4:65: charge: expected a mapping, found a single value; write charge: {after: response}
 charge: {}
-  4:65: charge.after: this key is required: request or response
+  4:65: charge.after: this key is required; write charge: {after: response}
 charge: {after: reply}
   4:73: charge.after: reply is not one of: request, response
 charge: {after: response, status: [[1]]}
-  4:92: charge.status[0]: expected a status like 401 or 5*, found a list
+  4:92: charge.status[0]: expected a single value, found a list
 charge: {after: request, status: [401]}
   4:73: charge.after: status and flags require after: response; change it, or leave them out
 charge: {after: response, if_flag: skp}
@@ -86,18 +87,17 @@ replaces: [a]
 replaces: [other]
   3:3: limits: rule a (p:3:3) replaces other, and no rule of its domain has this limiter
 raw_headers: x
-  4:70: raw_headers: expected a mapping of headers, found a single value
+  4:70: raw_headers: expected a mapping, found a single value
 raw_headers: {X-A: [b]}
-  4:76: raw_headers.X-A: expected a value, found a list
+  4:76: raw_headers.X-A: expected a single value, found a list
 raw_headers: {"X A": b}
-  4:71: raw_headers.X A: raw_headers=X A: it is not a valid header name; write a name like
-    X-Registry
+  4:71: raw_headers: raw_headers=X A: it is not a valid header name; write a name like X-Registry
 raw_headers: {X-A: "b\nc"}
-  4:71: raw_headers.X-A: raw_headers=b\nc: it must be 1 to 1024 visible ASCII characters; write a
-    value on one line, without spaces around it
+  4:76: raw_headers: raw_headers=b\nc: it must be 1 to 1024 visible ASCII characters; write a value
+    on one line, without spaces around it
 raw_headers: {Content-Length: 5}
-  4:71: raw_headers.Content-Length: raw_headers=Content-Length: a rule cannot set this header; write
-    another header, or raw_body_type for Content-Type
+  4:71: raw_headers: raw_headers=Content-Length: a rule cannot set this header; write another
+    header, or raw_body_type for Content-Type
 log: {fields: [a, b, c, d, e]}
   4:62: log: log=5 fields is out of range: a rule can log at most 4
 log: {fields: ["a b"]}
@@ -143,7 +143,7 @@ log: {fields: [path]}
 /// The same for complete settings.
 const COMPLETE: &str = r#"
 match: request, rate: 1r/s, descriptors: [{key: k, known: [a]}]
-  4:62: descriptors[0].known: it requires fallback; add one or leave it out
+  4:52: descriptors: descriptors=k: known requires fallback; write a fallback, or leave known out
 match: request, rate: 1r/s, descriptors: [{key: k, value: a, fallback: b}]
   4:52: descriptors: descriptors=k: value and fallback cannot be combined; write the good values in
     known instead of value

@@ -1,68 +1,21 @@
-//! Validates a rule's conditions, tiers, log fields and deferred charges.
+//! Checks the options that read attributes: conditions, tiers, flags and the fields of `log`.
 //!
-//! This is one part of building a rule. It enforces the size limits of these options, and rejects
-//! references to attributes that the rule can never see. Errors are collected in the `Validator`.
-//!
-//! An *attribute* is a named value of a request. A rule with `match: request` can read any
-//! attribute, whereas other rules see only the keys of their *descriptor* (`parts` below). The
-//! options are:
-//!
-//! - The conditions `only_if` and `except_if`. Each is a list of *alternatives*, and an alternative
-//!   holds if all its *clauses* do.
-//! - `tiers`, which selects a limit by the value of the attribute `by`, and `limit_from`, which
-//!   names an attribute whose value is itself the limit.
-//! - `charge`, which defers the counting of a request until its response.
-//! - `switch`, a flag that turns the rule on, possibly only for some values of an attribute.
+//! A rule with `match: request` can read any attribute, whereas other rules see only the keys of
+//! their descriptor.
 
 use std::collections::BTreeSet;
 
-use super::Validator;
+use super::ChargeTime;
+use super::build::Validator;
+use super::limit::Limit;
 use crate::condition::{Alternative, Test};
+use crate::control::Switch;
 use crate::duration::shorten;
 use crate::error::RuleError;
 use crate::limits::{MAX_ALTERNATIVES, MAX_CLAUSES, MAX_PATTERNS, MAX_TIERS, MAX_VALUE_BYTES};
 use crate::own_limits::{Basis, OwnLimit};
-use crate::rate::Rate;
-use crate::rule::{Algorithm, DescriptorPattern, Matching, Mode, ValuePattern};
+use crate::rule::{DescriptorPattern, Matching, Mode, ValuePattern};
 use crate::tier::{Tier, Tiers};
-
-/// The tiers of a rule as a configuration gives them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TiersSpec {
-    /// Name of the attribute.
-    pub by: Vec<u8>,
-    /// Values with their limits, like `100r/s`, `0` or `unlimited`. An entry with an empty value
-    /// instead has the name of the attribute of `limit_from`.
-    pub rates: Vec<(Vec<u8>, String)>,
-}
-
-impl TiersSpec {
-    /// The settings that build these tiers again.
-    pub fn of(tiers: &Tiers) -> Self {
-        Self::written(tiers, false)
-    }
-
-    /// As `of`, but the limits of a `concurrency` rule are written as plain numbers.
-    pub(super) fn written(tiers: &Tiers, is_concurrency: bool) -> Self {
-        let mut rates: Vec<_> = tiers
-            .all()
-            .iter()
-            .map(|tier| (tier.value.clone(), tier.text(is_concurrency)))
-            .collect();
-        if let Some(name) = tiers.limit_from() {
-            rates.push((Vec::new(), String::from_utf8_lossy(name).into()));
-        }
-        TiersSpec {
-            by: tiers.by().to_vec(),
-            rates,
-        }
-    }
-
-    fn limit_from(&self) -> Option<Vec<u8>> {
-        let entry = self.rates.iter().find(|(value, _)| value.is_empty());
-        entry.map(|(_, name)| name.clone().into_bytes())
-    }
-}
 
 fn text(bytes: &[u8]) -> String {
     shorten(&String::from_utf8_lossy(bytes))
@@ -76,15 +29,21 @@ impl Validator<'_> {
     /// have conditions, tiers and flags, but only on its own descriptor keys. It cannot have
     /// `fallback` or `charge`, or combine conditions with `mode: unlimited`.
     // defines: pol-8
-    pub(super) fn compatibility(&mut self, matching: Matching, parts: &[DescriptorPattern]) {
-        let spec = self.spec;
-        self.conditions("only_if", &spec.only_if);
-        self.conditions("except_if", &spec.except_if);
+    pub(super) fn check_attributes(
+        &mut self,
+        parts: &[DescriptorPattern],
+        switch: Option<&Switch>,
+    ) {
+        let config = self.config;
+        let matching = config.matching.unwrap_or_default();
+        self.log(matching, parts);
+        self.conditions("only_if", &config.only_if);
+        self.conditions("except_if", &config.except_if);
         if matching == Matching::Request {
             return self.request(parts);
         }
-        let conditional = !spec.only_if.is_empty() || !spec.except_if.is_empty();
-        if conditional && spec.mode.as_deref() == Some(Mode::Unlimited.word()) {
+        let conditional = !config.only_if.is_empty() || !config.except_if.is_empty();
+        if conditional && self.mode() == Mode::Unlimited {
             self.errors.push(RuleError::Conflict {
                 first: "only_if and except_if",
                 second: "mode",
@@ -92,7 +51,11 @@ impl Validator<'_> {
                       replaces or last to choose the rules to skip",
             });
         }
-        if spec.charge.is_some() {
+        if config
+            .charge
+            .as_ref()
+            .is_some_and(|charge| charge.after == ChargeTime::Response)
+        {
             self.errors.push(RuleError::Conflict {
                 first: "match",
                 second: "charge",
@@ -107,28 +70,36 @@ impl Validator<'_> {
                 hint: "match: request, or leave fallback out",
             });
         }
-        for (setting, list) in [("only_if", &spec.only_if), ("except_if", &spec.except_if)] {
+        for (setting, list) in [
+            ("only_if", &config.only_if),
+            ("except_if", &config.except_if),
+        ] {
             let clauses = list.iter().flat_map(|alternative| &alternative.clauses);
             self.check_visible(setting, clauses.map(|clause| &*clause.key), matching, parts);
         }
-        if let Some(tiers) = &spec.tiers {
-            let from = tiers.limit_from();
-            // A missing `by` has its own error, and a `by` that is also `limit_from` is checked
-            // only once.
-            if !tiers.by.is_empty() && from.as_ref() != Some(&tiers.by) {
-                self.check_visible("tiers", [&*tiers.by], matching, parts);
-            }
-            self.check_visible("limit_from", from.as_deref(), matching, parts);
+        let limit_from = config.limit_from.as_deref();
+        // An empty name has its own error, and a `by` that is also `limit_from` is checked only
+        // once.
+        if let Some(tiers) = &config.tiers
+            && !tiers.by.is_empty()
+            && limit_from != Some(&tiers.by)
+        {
+            self.check_visible("tiers", [tiers.by.as_bytes()], matching, parts);
         }
-        if let Some(switch) = &spec.switch {
+        if let Some(name) = limit_from
+            && !name.is_empty()
+        {
+            self.check_visible("limit_from", [name.as_bytes()], matching, parts);
+        }
+        if let Some(switch) = switch {
             self.check_visible(switch.word(), switch.flag.by.as_deref(), matching, parts);
         }
     }
 
     /// Checks that the logged fields are available to the rule.
     // spec: pol-21
-    pub(super) fn log(&mut self, matching: Matching, parts: &[DescriptorPattern]) {
-        let Some(log) = &self.spec.log else {
+    fn log(&mut self, matching: Matching, parts: &[DescriptorPattern]) {
+        let Some(log) = &self.config.log else {
             return;
         };
         self.errors.extend(log.errors());
@@ -236,18 +207,29 @@ impl Validator<'_> {
         }
     }
 
-    /// Validates the tiers and computes each one's limit, given the rule's own.
-    // spec: pol-14
-    pub(super) fn tiers(&mut self, own: Option<(Rate, Algorithm)>) -> Option<Tiers> {
-        let given = self.spec.tiers.as_ref()?;
+    /// Converts `tiers` and `limit_from`. With `limit_from` alone, the rule gets tiers without any
+    /// rates. `own` is `None` if the rule's own limit is invalid.
+    // spec: pol-14, pol-24
+    pub(super) fn tiers(&mut self, own: Option<&Limit>) -> Option<Tiers> {
+        let limit_from = self.config.limit_from.as_deref();
+        if limit_from == Some("") {
+            self.errors.push(RuleError::invalid(
+                "limit_from",
+                "it is empty; name an attribute",
+            ));
+            return None;
+        }
+        let (by, rates) = match &self.config.tiers {
+            Some(tiers) => (&*tiers.by, &tiers.rates.0[..]),
+            None => (limit_from?, &[][..]),
+        };
         let setting = "tiers";
-        // What converts a tier's rate to a limit. It is `None` if the rule's own rate is invalid.
         // `has_shares` only caps the limits that come from `limit_from`, so it is unused here.
-        let basis = own.map(|(rate, algorithm)| Basis {
-            rate,
-            period_ns: self.period_ns,
-            algorithm,
-            unit: self.unit,
+        let basis = own.map(|own| Basis {
+            rate: own.rate,
+            period_ns: own.period_ns,
+            algorithm: own.algorithm,
+            unit: own.unit,
             has_shares: false,
         });
         // A token bucket with tiers counts in *parts*, fixed fractions of a full bucket, and a hit
@@ -256,16 +238,21 @@ impl Validator<'_> {
         if let Some(basis) = basis.filter(|basis| basis.algorithm.burst().is_some()) {
             self.keep(basis.limit(basis.rate));
         }
-        if given.by.is_empty() || given.rates.is_empty() {
+        if by.is_empty() || (rates.is_empty() && limit_from.is_none()) {
             self.errors.push(RuleError::Missing {
                 setting,
                 hint: "by: the attribute, and rates: a rate for each value",
             });
         }
         let advice = "group values with a lookup attribute";
-        self.at_most(setting, given.rates.len(), MAX_TIERS, "rates", advice);
+        self.at_most(setting, rates.len(), MAX_TIERS, "rates", advice);
         let mut tiers = Vec::new();
-        for (value, rate) in given.rates.iter().filter(|(value, _)| !value.is_empty()) {
+        for (value, rate) in rates {
+            let value = value.as_bytes();
+            if value.is_empty() {
+                let why = "a tier's value is empty; the rule's own rate applies to such requests";
+                self.errors.push(RuleError::invalid("tiers.rates", why));
+            }
             if value.len() > MAX_VALUE_BYTES {
                 self.errors.push(RuleError::OutOfRange {
                     setting,
@@ -281,10 +268,10 @@ impl Validator<'_> {
             }
         }
         Some(Tiers::new(
-            given.by.clone(),
+            by.into(),
             tiers,
-            given.limit_from(),
-            self.period_ns,
+            limit_from.map(Vec::from),
+            own?.period_ns,
         ))
     }
 }

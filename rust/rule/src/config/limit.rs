@@ -1,80 +1,106 @@
-//! Validates a rule's rate, and builds its window or token bucket.
+//! Converts a rule's rate to its window or its token bucket.
 //!
-//! A rule with `burst` is a token bucket. Any other rule counts hits in a *window*, which is
-//! divided into *buckets* of time that expire one by one. The window `calendar_month` follows the
-//! months of UTC instead of having one length.
-//!
-//! The methods record errors in the `Validator`, and return `None` if they cannot continue. A
-//! *notice* is a warning that does not reject the rule. `CALENDAR_MONTH_NS` and `IN_FLIGHT_NS` are
-//! not real lengths: they mark a calendar month and a `concurrency` rule.
+//! A rule with `burst` is a token bucket. Any other rule counts hits in a window, which is divided
+//! into buckets of time that expire one by one.
 
-use super::Validator;
-use crate::duration::{DurationText, parse_duration_ns, shorten};
+use super::WrittenRate;
+use super::build::Validator;
+use super::parse::SECOND_NS;
+use crate::duration::DurationText;
 use crate::error::{NoticeKind, RuleError};
 use crate::limits::{
     CALENDAR_MONTH_NS, IN_FLIGHT_NS, MAX_HITS_PER_SECOND, MAX_LIVE_BUCKETS, MAX_WINDOW_NS,
-    MIN_BUCKET_NS,
 };
 use crate::meter::{limit_of, unit_for};
 use crate::override_unit::OverrideUnit;
 use crate::rate::{Rate, bounded_period};
-use crate::rule::{Algorithm, Mode, Sliding};
+use crate::rule::{Algorithm, Sliding};
+
+/// A rule's own limit, which also sets the scale of its tiers.
+pub(super) struct Limit {
+    pub(super) rate: Rate,
+    /// The period with which the rate was written.
+    pub(super) period_ns: u64,
+    pub(super) algorithm: Algorithm,
+    /// See [`crate::Rule::unit`].
+    pub(super) unit: u32,
+}
 
 impl Validator<'_> {
-    /// Builds the rule's rate and algorithm. A mode that counts nothing needs no rate, and gets a
-    /// placeholder.
-    pub(super) fn limit(&mut self, mode: Mode, sliding: Sliding) -> Option<(Rate, Algorithm)> {
-        let spec = self.spec;
-        let used = mode.counts();
-        let rate = match spec.rate.as_deref() {
-            Some(text) => {
-                if !used {
-                    self.notice(NoticeKind::RateUnused { mode: mode.word() });
-                }
-                let parsed = Rate::parse_with_period(text);
-                self.keep(parsed)
-            }
-            None if used => {
-                self.errors.push(RuleError::Missing {
-                    setting: "rate",
-                    hint: "a rate like 100r/s, or concurrency; mode=disabled, deny and unlimited \
-                           need none",
-                });
-                None
-            }
-            None => Some((Rate::UNUSED, Rate::UNUSED.per_ns)),
+    /// Builds the rule's limit. A mode that counts nothing needs no rate, and gets a placeholder.
+    pub(super) fn limit(&mut self) -> Option<Limit> {
+        let config = self.config;
+        let mode = self.mode();
+        let has_limit = config.rate.is_some() || config.concurrency.is_some();
+        if has_limit && !mode.counts() {
+            self.notice(NoticeKind::RateUnused { mode: mode.word() });
+        }
+        if !has_limit && mode.counts() {
+            self.errors.push(RuleError::Missing {
+setting: "rate",
+hint: "a rate like 100r/s, or concurrency; mode=disabled, deny and unlimited need none",
+});
+            return None;
+        }
+        let written = config.rate.unwrap_or(WrittenRate::UNUSED);
+        match (config.concurrency, config.burst) {
+            (Some(slots), _) => self.concurrency(slots),
+            (None, Some(burst)) => self.token_bucket(written, burst),
+            (None, None) => self.window(written, config.window),
+        }
+    }
+
+    /// The options of a window that the rule has.
+    fn window_options(&self) -> impl Iterator<Item = &'static str> + use<> {
+        let options = [
+            ("window", self.config.window.is_some()),
+            ("bucket", self.config.bucket.is_some()),
+            ("sliding", self.config.sliding.is_some()),
+        ];
+        options
+            .into_iter()
+            .filter_map(|(key, is_given)| is_given.then_some(key))
+    }
+
+    /// Stores `concurrency: N` as a rate of N hits in a window of a reserved length, so that the
+    /// rule has an identity, tiers and statistics like any other.
+    // spec: slt-1
+    fn concurrency(&mut self, slots: u32) -> Option<Limit> {
+        let rate = self.config.rate.map(|_| "rate");
+        let burst = self.config.burst.map(|_| "burst");
+        if let Some(second) = rate.or(self.window_options().next()).or(burst) {
+            self.errors.push(RuleError::Conflict {
+                first: "concurrency",
+                second,
+                why: "a rule limits either a rate or the requests in flight; write two rules",
+            });
+            return None;
+        }
+        let rate = Rate {
+            hits: slots.into(),
+            per_ns: SECOND_NS,
         };
-        if let Some((_, period_ns)) = rate {
-            self.period_ns = period_ns;
-        }
-        match spec.burst.as_deref() {
-            Some(burst) => self.token_bucket(rate.map(|(rate, _)| rate), burst),
-            None => self.window(rate, sliding),
-        }
+        self.window(
+            WrittenRate {
+                rate,
+                period_ns: SECOND_NS,
+            },
+            Some(DurationText(IN_FLIGHT_NS)),
+        )
     }
 
     /// Builds a token bucket that holds `burst` hits. It has no window, so it excludes `window`,
     /// `bucket` and `sliding`.
     // spec: rule-6
-    fn token_bucket(&mut self, rate: Option<Rate>, burst: &str) -> Option<(Rate, Algorithm)> {
-        let spec = self.spec;
-        let others = [
-            ("window", &spec.window),
-            ("bucket", &spec.bucket),
-            ("sliding", &spec.sliding),
-        ];
-        for (second, text) in others {
-            if text.is_some() {
-                self.errors.push(RuleError::Conflict {
-                    first: "burst",
-                    second,
-                    why: "burst= makes a token bucket, which has no window; keep one of the two",
-                });
-            }
+    fn token_bucket(&mut self, written: WrittenRate, burst: u32) -> Option<Limit> {
+        let WrittenRate { rate, period_ns } = written;
+        for second in self.window_options() {
+            self.errors.push(RuleError::Conflict {
+                first: "burst",
+                second,
+                why: "burst= makes a token bucket, which has no window; keep one of the two",
+            });
         }
-        let depth = self.integer("burst", burst);
-        let rate = rate?;
-        let depth = depth?;
         // hits / per_s > MAX_HITS_PER_SECOND, without division.
         let too_fast = u128::from(rate.hits) * 1_000_000_000
             > u128::from(MAX_HITS_PER_SECOND) * u128::from(rate.per_ns);
@@ -86,18 +112,23 @@ impl Validator<'_> {
             });
             return None;
         }
-        let algorithm = Algorithm::token_bucket(rate, depth);
+        let algorithm = Algorithm::token_bucket(rate, burst);
         if algorithm.is_none() {
             self.errors.push(RuleError::OutOfRange {
                 setting: "burst",
-                text: shorten(burst),
+                text: burst.to_string(),
                 why: format!(
                     "at {rate} it would take longer than {} to fill; lower it",
                     DurationText(MAX_WINDOW_NS)
                 ),
             });
         }
-        Some((rate, algorithm?))
+        Some(Limit {
+            rate,
+            period_ns,
+            algorithm: algorithm?,
+            unit: 1,
+        })
     }
 
     /// Builds a window from the rate and its period as written.
@@ -112,21 +143,15 @@ impl Validator<'_> {
     /// rule gets a notice: `window=10s bucket=3s` counts 12 s.
     // defines: rule-3
     // spec: rule-4
-    fn window(&mut self, rate: Option<(Rate, u64)>, sliding: Sliding) -> Option<(Rate, Algorithm)> {
-        let spec = self.spec;
-        let before = self.errors.len();
-        let window = self.duration("window", spec.window.as_deref());
-        let bucket = self.duration("bucket", spec.bucket.as_deref());
-        let (rate, period_ns) = rate?;
-        // `duration` gives `None` for an invalid length too, which must not get the default.
-        if self.errors.len() > before {
-            return None;
-        }
+    fn window(&mut self, written: WrittenRate, window: Option<DurationText>) -> Option<Limit> {
+        let config = self.config;
+        let WrittenRate { rate, period_ns } = written;
+        let sliding = config.sliding.unwrap_or_default();
         let window_ns = match window {
-            Some(window_ns) => window_ns,
+            Some(window) => window.0,
             None => self.keep(bounded_period(rate, period_ns))?,
         };
-        let bucket_ns = bucket.unwrap_or(window_ns);
+        let bucket_ns = config.bucket.map_or(window_ns, |bucket| bucket.0);
         if bucket_ns > window_ns {
             self.errors.push(RuleError::OutOfRange {
                 setting: "bucket",
@@ -139,18 +164,15 @@ impl Validator<'_> {
             return None;
         }
         self.keep(check_calendar(window_ns, bucket_ns, sliding))?;
-        // Counters have 32 bits, so a larger limit is counted in a *unit* of several hits. All
-        // tiers (the rule's other limits, selected by an attribute) share its counters, so the
-        // largest limit chooses the unit. An entry with an empty value holds `limit_from`, and not
-        // a rate. An invalid rate is skipped, since the check of the tiers reports it.
-        let tier_rates = spec
+        // All tiers share the rule's counters, so the largest limit chooses their unit. An invalid
+        // rate is skipped, since the check of the tiers reports it.
+        let tier_rates = config
             .tiers
             .iter()
-            .flat_map(|tiers| &tiers.rates)
-            .filter(|(value, _)| !value.is_empty())
+            .flat_map(|tiers| &tiers.rates.0)
             .filter_map(|(_, text)| Rate::parse_or_count(text, period_ns).ok());
-        self.unit = unit_for(tier_rates.chain([rate]), window_ns);
-        let checked = limit_of(rate, window_ns, self.unit);
+        let unit = unit_for(tier_rates.chain([rate]), window_ns);
+        let checked = limit_of(rate, window_ns, unit);
         let limit = self.keep(checked)?;
         let bucket_ns = self.coarsened(window_ns, bucket_ns, sliding);
         let counted_ns = window_ns.div_ceil(bucket_ns).saturating_mul(bucket_ns);
@@ -161,14 +183,12 @@ impl Validator<'_> {
             });
         }
         let algorithm = Algorithm::window(limit, window_ns, bucket_ns, sliding);
-        Some((rate, algorithm))
-    }
-
-    /// Parses the length of a window or a bucket, if it is given.
-    fn duration(&mut self, setting: &'static str, text: Option<&str>) -> Option<u64> {
-        let text = text?;
-        let ns = self.keep(parse_duration_ns(setting, text))?;
-        self.keep(bounded(setting, text, ns))
+        Some(Limit {
+            rate,
+            period_ns,
+            algorithm,
+            unit,
+        })
     }
 
     /// The bucket length to use, so that at most [`MAX_LIVE_BUCKETS`] count at once.
@@ -202,22 +222,6 @@ impl Validator<'_> {
         });
         to_ns
     }
-}
-
-/// Checks that the length of a window or a bucket is in range.
-fn bounded(setting: &'static str, text: &str, ns: u64) -> Result<u64, RuleError> {
-    if (MIN_BUCKET_NS..=MAX_WINDOW_NS).contains(&ns) {
-        return Ok(ns);
-    }
-    Err(RuleError::OutOfRange {
-        setting,
-        text: shorten(text),
-        why: format!(
-            "it is {} to {}",
-            DurationText(MIN_BUCKET_NS),
-            DurationText(MAX_WINDOW_NS)
-        ),
-    })
 }
 
 /// Refuses a calendar month that is not a fixed window.

@@ -2,9 +2,10 @@
 
 use super::*;
 use crate::duration::DurationText;
+use crate::error::{Notice, NoticeKind, RuleError};
 use crate::limits::MAX_LIVE_BUCKETS;
-use crate::options::{Input, OPTIONS};
-use crate::rule::Algorithm;
+use crate::pace::Pace;
+use crate::rule::{Algorithm, Mode, Rule};
 use proptest::prelude::*;
 
 const SECOND: u64 = 1_000_000_000;
@@ -12,47 +13,40 @@ const MINUTE: u64 = 60 * SECOND;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
 
-/// A spec over `ip` with the settings of `words`, like `rate=10r/s window=1m`.
-fn spec(words: &str) -> RuleSpec {
-    let mut spec = RuleSpec {
+/// A rule over `ip` with the options of `words`, like `rate=10r/s window=1m`.
+fn read(words: &str) -> Result<RuleConfig, OptionError> {
+    let options = words
+        .split_whitespace()
+        .map(|word| word.split_once('=').unwrap());
+    Ok(RuleConfig {
         name: "r".into(),
         domain: Some("d".into()),
-        descriptors: vec![DescriptorSpec {
-            key: b"ip".to_vec(),
-            value: None,
-            ..DescriptorSpec::default()
-        }],
-        ..RuleSpec::default()
-    };
-    for word in words.split_whitespace() {
-        let (key, value) = word.split_once('=').unwrap();
-        let option = OPTIONS.iter().find(|option| option.key == key).unwrap();
-        let Input::Spec(field) = option.input else {
-            panic!("{key}")
-        };
-        *field(&mut spec) = Some(value.to_owned());
-    }
-    spec
+        descriptors: vec![DescriptorConfig::new("ip")],
+        ..RuleConfig::from_options(&Vec::from_iter(options))?
+    })
 }
 
 fn build(words: &str) -> (Rule, Vec<Notice>) {
-    spec(words)
-        .build()
-        .unwrap_or_else(|e| panic!("{words}: {e}"))
+    read(words).expect(words).build(&[]).expect(words)
 }
 
-fn error(words: &str) -> RuleError {
-    match spec(words).build() {
-        Ok((rule, _)) => panic!("{words} built {rule}"),
-        Err(error) => error,
+/// The first error, of a single value or of the whole rule.
+fn error(words: &str) -> OptionError {
+    let errors = match read(words) {
+        Ok(config) => config.build(&[]).expect_err(words),
+        Err(error) => return error,
+    };
+    OptionError {
+        key: errors[0].setting().to_owned(),
+        message: errors[0].to_string(),
     }
 }
 
-/// Checks the error's text, and returns the setting that it blames.
-fn refuses(words: &str, part: &str) -> &'static str {
+/// Checks the error's text, and returns the option that it blames.
+fn refuses(words: &str, part: &str) -> String {
     let error = error(words);
-    assert!(error.to_string().contains(part), "{words}: {error}");
-    error.setting()
+    assert!(error.message.contains(part), "{words}: {error}");
+    error.key
 }
 
 fn window(words: &str) -> (u32, u64, u64, Sliding) {
@@ -151,21 +145,18 @@ fn fractional_token_buckets_are_exact() {
 fn burst_excludes_window_bucket_and_sliding() {
     for other in ["window=1s", "bucket=1s", "sliding=strict"] {
         let error = error(&format!("rate=1r/s burst=1 {other}"));
-        assert!(
-            matches!(error, RuleError::Conflict { first: "burst", .. }),
-            "{error}"
-        );
+        assert!(error.message.starts_with("burst and "), "{error}");
     }
-    assert_eq!(error("rate=1r/s burst=0").setting(), "burst");
+    assert_eq!(error("rate=1r/s burst=0").key, "burst");
 }
 
 #[test]
 fn buckets_are_at_most_the_window_and_at_least_a_millisecond() {
-    assert_eq!(error("rate=100r/s bucket=2s").setting(), "bucket");
-    assert_eq!(error("rate=100r/s bucket=999us").setting(), "bucket");
-    assert_eq!(error("rate=100r/s bucket=0s").setting(), "bucket");
-    assert_eq!(error("rate=100r/s window=401d").setting(), "window");
-    assert_eq!(error("rate=100r/s window=30").setting(), "window");
+    assert_eq!(error("rate=100r/s bucket=2s").key, "bucket");
+    assert_eq!(error("rate=100r/s bucket=999us").key, "bucket");
+    assert_eq!(error("rate=100r/s bucket=0s").key, "bucket");
+    assert_eq!(error("rate=100r/s window=401d").key, "window");
+    assert_eq!(error("rate=100r/s window=30").key, "window");
     assert_eq!(window("rate=10000r/s window=1ms").0, 10);
     assert_eq!(window("rate=1000r/s window=64ms bucket=1ms").2, 1_000_000);
 }
@@ -207,7 +198,10 @@ fn buckets_finer_than_the_table_are_coarsened_with_a_notice() {
 fn unknown_keywords_are_rejected_with_a_suggestion() {
     refuses("rate=1r/s mode=dry-run", "did you mean dry_run?");
     refuses("rate=1r/s sliding=strickt", "did you mean strict?");
-    refuses("rate=1r/s pace=slow", "is not known");
+    refuses(
+        "rate=1r/s pace=slow",
+        "pace=slow is not one of: fast, exact, strict",
+    );
     assert_eq!(build("rate=1r/s pace=fast").0.pace, Pace::Fast);
 }
 
@@ -226,7 +220,7 @@ fn shares_need_a_window_and_strict_ones_a_number_of_members_and_hits_for_each() 
         strict.describe().ends_with("pace=strict members=4"),
         "{strict}"
     );
-    assert_eq!(strict.to_spec().build().unwrap().0, strict);
+    assert_eq!(RuleConfig::of(&strict).build(&[]).unwrap().0, strict);
     let fast = build("rate=16r/s").0;
     assert_eq!(fast.identity(), strict.identity());
     let three = build("rate=16r/s pace=strict members=3").0;
@@ -261,7 +255,7 @@ fn numbers_beyond_their_range_are_refused_not_truncated() {
         ("rate=1r/s error_budget=1", "error_budget"),
         ("rate=1r/s error_budget=.5%", "error_budget"),
     ] {
-        assert_eq!(error(words).setting(), setting, "{words}");
+        assert_eq!(error(words).key, setting, "{words}");
     }
     for (text, ppm) in [
         ("1%", 10_000),
@@ -289,39 +283,35 @@ fn numbers_beyond_their_range_are_refused_not_truncated() {
 
 #[test]
 fn all_errors_in_names_and_descriptors_are_reported_at_once() {
-    let mut bad = spec("rate=1x window=5 mode=on cardinality=many pace=slow");
+    let mut bad = read("pace=strict queue_timeout=1s").unwrap();
     bad.domain = None;
     bad.name = "a\u{7}b".into();
     bad.descriptors = Vec::new();
-    let errors = bad.build_all().unwrap_err();
+    let errors = bad.build(&[]).unwrap_err();
     let settings: Vec<_> = errors.iter().map(RuleError::setting).collect();
-    let expected = [
-        "name",
-        "domain",
-        "descriptors",
-        "mode",
-        "pace",
-        "cardinality",
-        "rate",
-        "window",
-    ];
+    let expected = ["name", "domain", "descriptors", "rate", "members", "queue"];
     assert_eq!(settings, expected);
-    let mut many = spec("rate=1r/s");
+    let mut many = read("rate=1r/s").unwrap();
     many.descriptors = vec![many.descriptors[0].clone(); 33];
-    assert_eq!(many.build().unwrap_err().setting(), "descriptors");
+    assert_eq!(many.build(&[]).unwrap_err()[0].setting(), "descriptors");
 }
 
 #[test]
 fn literal_values_that_look_like_wildcards_get_a_notice() {
-    let mut odd = spec("rate=1r/s");
+    let mut odd = read("rate=1r/s").unwrap();
     for value in ["", "a*b", "*a*", "plain", "a*"] {
-        odd.descriptors.push(DescriptorSpec {
-            key: b"k".to_vec(),
+        odd.descriptors.push(DescriptorConfig {
             value: Some(value.into()),
-            ..DescriptorSpec::default()
+            ..DescriptorConfig::new("k")
         });
     }
-    let kinds: Vec<_> = odd.build().unwrap().1.into_iter().map(|n| n.kind).collect();
+    let kinds: Vec<_> = odd
+        .build(&[])
+        .unwrap()
+        .1
+        .into_iter()
+        .map(|n| n.kind)
+        .collect();
     let star = |value: &str| NoticeKind::LiteralStar {
         key: "k".into(),
         value: value.into(),
@@ -347,15 +337,8 @@ fn the_description_shows_the_whole_rule() {
     );
 }
 
-fn any_pattern_text() -> impl Strategy<Value = Option<Vec<u8>>> {
-    proptest::option::of(proptest::collection::vec(
-        prop_oneof![Just(b'*'), Just(b'\\'), Just(b'a'), any::<u8>()],
-        0..6,
-    ))
-}
-
-fn refused(error: RuleError) -> TestCaseError {
-    TestCaseError::fail(error.to_string())
+fn any_pattern_text() -> impl Strategy<Value = Option<String>> {
+    proptest::option::of(r"([*\\a]|\PC){0,6}")
 }
 
 fn any_duration() -> impl Strategy<Value = String> {
@@ -373,18 +356,18 @@ proptest! {
         entries in proptest::collection::vec(("[a-c]{1,2}", any_pattern_text()), 1..4),
         mode in prop_oneof!["enforce", "dry_run", "disabled", "deny"],
     ) {
-        let mut spec = spec(&format!("rate={hits}.{fraction:03}r/{unit} mode={mode}"));
-        (spec.window, spec.bucket, spec.sliding) = (window, bucket, sliding);
-        spec.burst = burst.map(|b| b.to_string());
-        spec.descriptors = entries
+        let mut words = format!("rate={hits}.{fraction:03}r/{unit} mode={mode}");
+        words.extend(window.map(|window| format!(" window={window}")));
+        words.extend(bucket.map(|bucket| format!(" bucket={bucket}")));
+        words.extend(sliding.map(|sliding| format!(" sliding={sliding}")));
+        words.extend(burst.map(|burst| format!(" burst={burst}")));
+        let mut config = read(&words).unwrap();
+        config.descriptors = entries
             .into_iter()
-            .map(|(key, value)| {
-                let key = key.into_bytes();
-                DescriptorSpec { key, value, ..DescriptorSpec::default() }
-            })
+            .map(|(key, value)| DescriptorConfig { value, ..DescriptorConfig::new(key) })
             .collect();
-        if let Ok((rule, _)) = spec.build() {
-            let (again, _) = rule.to_spec().build().map_err(refused)?;
+        if let Ok((rule, _)) = config.build(&[]) {
+            let (again, _) = RuleConfig::of(&rule).build(&[]).unwrap();
             prop_assert_eq!(&again, &rule);
             prop_assert_eq!(again.identity(), rule.identity());
             prop_assert_eq!(again.digest(), rule.digest());
@@ -398,22 +381,18 @@ proptest! {
 
     #[test]
     fn any_words_build_or_are_refused(
-        texts in proptest::collection::vec(proptest::option::of("\\PC{0,12}|[0-9.rsmhd/%]{0,8}"), 9)
+        options in proptest::collection::btree_map(
+            proptest::sample::select(&DIRECTIVE_OPTIONS[..]),
+            "\\PC{0,12}|[0-9.rsmhd/%]{0,8}|[1-9](r/s|s|%)?",
+            0..4,
+        )
     ) {
-        let mut texts = texts.into_iter();
-        let mut next = || texts.next().flatten();
-        let mut spec = spec("");
-        spec.rate = next();
-        spec.window = next();
-        spec.bucket = next();
-        spec.burst = next();
-        spec.sliding = next();
-        spec.cardinality = next();
-        spec.mode = next();
-        spec.pace = next();
-        spec.members = next();
-        spec.error_budget = next();
-        match spec.build_all() {
+        let options = Vec::from_iter(options.iter().map(|(key, text)| (*key, text.as_str())));
+        let Ok(mut config) = RuleConfig::from_options(&options) else { return Ok(()) };
+        config.name = "r".into();
+        config.domain = Some("d".into());
+        config.descriptors.push(DescriptorConfig::new("ip"));
+        match config.build(&[]) {
             Ok((rule, _)) => prop_assert!(rule.algorithm.limit() >= 1),
             Err(errors) => prop_assert!(!errors.is_empty()),
         }
@@ -425,11 +404,9 @@ proptest! {
             .prop_flat_map(|window_ms| (Just(window_ms), 1..=window_ms)),
         strict in any::<bool>(),
     ) {
-        let mut spec = spec("rate=0.1r/s");
-        spec.window = Some(format!("{window_ms}ms"));
-        spec.bucket = Some(format!("{bucket_ms}ms"));
-        spec.sliding = strict.then(|| "strict".to_owned());
-        let (rule, _) = spec.build().map_err(|e| TestCaseError::fail(e.to_string()))?;
+        let sliding = if strict { "strict" } else { "live" };
+        let words = format!("window={window_ms}ms bucket={bucket_ms}ms sliding={sliding}");
+        let (rule, _) = build(&format!("rate=0.1r/s {words}"));
         let Algorithm::Window { window_ns, bucket_ns, .. } = rule.algorithm else {
             return Err(TestCaseError::fail("not a window"));
         };
