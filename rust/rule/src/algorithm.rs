@@ -4,10 +4,6 @@
 //! one, or in a token bucket. This module only holds the parameters that validation has produced.
 //! The arithmetic that admits a request is in `gabion-admit`.
 //!
-//! The parameters also go into two hashes of a rule. Its *identity* selects its counters and leaves
-//! the limit out, so that changing the limit keeps the counts. Its *digest* adds the limit, so that
-//! the members of a cluster can detect that their settings differ.
-//!
 //! This is the only module of the crate that names the variants of [`Algorithm`].
 
 use std::fmt;
@@ -126,7 +122,7 @@ impl Algorithm {
     /// A token bucket that fills in the same time, but whose capacity is `parts`. A window is
     /// returned unchanged.
     ///
-    /// *Tiers* give the keys of one rule different rates. A bucket with tiers counts small
+    /// A bucket with tiers counts small
     /// fractions of its burst instead of hits, so that keys with different rates can share one
     /// refill rate.
     pub(crate) fn with_burst_in(self, parts: u32) -> Self {

@@ -3,10 +3,7 @@
 //! A rule with `cost: 500` and a limit of 100 would deny every request. That is found when the
 //! configuration loads, by comparing the amount with the largest limit of the rule and its tiers.
 //!
-//! A *cost* is the number of hits that a request is charged, and an *estimate* is the number that
-//! it reserves until its cost is known. A *tier* is another limit of the same rule, which an
-//! attribute of the request selects. The policy reader and the nginx and Envoy modules call
-//! `warning` for each constant amount.
+//! The policy reader and the nginx and Envoy modules call `warning` for each constant amount.
 
 use super::own_limits::{self};
 use crate::rule::Rule;

@@ -1,10 +1,9 @@
 //! Resolves the attribute names in a rule to numeric references, once, when the rule table is
 //! built.
 //!
-//! An *attribute* is a named value of a request, such as `path`. A `match: request` rule can read
-//! any attribute, and with an `AttributeRef` it does so by index instead of searching by name.
-//! Other rules read only the key-value entries of the descriptor that they matched. Those entries
-//! are found by name, so such rules get the placeholder `UNBOUND`.
+//! A `match: request` rule can read any attribute, and with an `AttributeRef` it does so by index
+//! instead of searching by name. Other rules read only the key-value entries of the descriptor that
+//! they matched. Those entries are found by name, so such rules get the placeholder `UNBOUND`.
 //!
 //! `step` calls `Bound::of` for each rule that needs it, and keeps the result in the compiled rule.
 

@@ -1,9 +1,8 @@
 //! Warns about a block list that covers a trusted proxy.
 //!
 //! A *block list* is a lookup of networks whose addresses a rule denies, with `mode: deny` or a
-//! tier of 0. A *lookup* is an attribute that maps a value through a table, and a *tier* is a limit
-//! that an attribute's value selects. If the list covers a trusted proxy, that proxy's own
-//! requests, such as health checks, are denied.
+//! tier of 0. If the list covers a trusted proxy, that proxy's own requests, such as health checks,
+//! are denied.
 //!
 //! The check evaluates each such rule for an imagined request of which only the address is known.
 //! It tries the first address of each range in the list and among the proxies, since two ranges

@@ -22,12 +22,12 @@ impl<'s, 'e> Sorted<'s, 'e> {
         let mut order = [0u8; MAX_DESCRIPTOR_ENTRIES];
         for (position, index) in (0u8..).zip(0..entries.len()) {
             // Insertion sort: few entries, mostly sorted already, stable, in place.
-            let mut slot = index;
-            while slot > 0 && entries[usize::from(order[slot - 1])].0 > entries[index].0 {
-                order[slot] = order[slot - 1];
-                slot -= 1;
+            let mut target = index;
+            while target > 0 && entries[usize::from(order[target - 1])].0 > entries[index].0 {
+                order[target] = order[target - 1];
+                target -= 1;
             }
-            order[slot] = position;
+            order[target] = position;
         }
         Some(Sorted { entries, order })
     }

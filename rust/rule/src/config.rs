@@ -32,7 +32,7 @@ mod vocabulary;
 
 pub use directive::{DIRECTIVE_OPTIONS, OptionError};
 pub(crate) use limit::nominal_ns;
-pub use print::differences;
+pub use print::{Difference, differences};
 
 /// The options of one rule, in the order in which they are printed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]

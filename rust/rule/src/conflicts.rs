@@ -1,8 +1,5 @@
-//! Finds the errors that involve several rules, before a rule table is built from them. `spec` has
-//! already validated each rule on its own.
-//!
-//! A rule's *counter identity* is a hash of what it counts: its domain, descriptors, window and
-//! *limiter*, which is the name of its set of counters and defaults to the rule's name.
+//! Finds the errors that involve several rules, before a rule table is built from them. Each rule
+//! has already been validated on its own.
 
 use std::collections::BTreeMap;
 

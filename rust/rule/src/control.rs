@@ -1,8 +1,7 @@
 //! The state that control commands change at run time: reset generations and flags.
 //!
-//! A *limiter* is the name of a rule's counters. A reset raises a limiter's generation, which is
-//! hashed into its keys, so counting starts again from zero. A flag turns rules on or off, for all
-//! keys or a percentage of them.
+//! A reset raises a limiter's generation, which is hashed into its keys, so counting starts again
+//! from zero. A flag turns rules on or off, for all keys or a percentage of them.
 //!
 //! Defines the ids by which members refer to limiters and flags, percentage rollouts, and the
 //! packed word from which a decision reads a rule's state. Public names call a control command an

@@ -1,9 +1,9 @@
 //! Reads a cost from the text of a header or variable.
 //!
-//! A request's *cost* is the number of hits that it is charged, such as the tokens that an upstream
-//! reports in a response header. [`parse`] gives whole hits: `2.1` is 3, and `10, 5` is 15. A
-//! *price* multiplies such numbers by weights before it rounds, so it reads the same texts as
-//! fixed-point numbers. Both readers saturate, so a huge cost is never read as a small one.
+//! An upstream can report a cost, such as its tokens, in a response header. [`parse`] gives whole
+//! hits: `2.1` is 3, and `10, 5` is 15. A price multiplies such numbers by weights before it
+//! rounds, so it reads the same texts as fixed-point numbers. Both readers saturate, so a huge cost
+//! is never read as a small one.
 
 use std::num::IntErrorKind;
 

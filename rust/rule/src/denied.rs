@@ -4,9 +4,7 @@
 //! denial is also a *strike*, and enough strikes start a ban. Denials and bans belong to a key in a
 //! [`Scope`]. A ban is one [`Dated`] word, so members agree on the latest by taking the maximum.
 //!
-//! A *member* is one instance in the cluster, and *cluster time* is the clock that the members
-//! share. A limiter's *reset generation* is a number that an operator's reset raises, which
-//! restarts its counters. This module only defines the records. Other crates store and send them.
+//! This module only defines the records. Other crates store and send them.
 
 use crate::key::Key;
 

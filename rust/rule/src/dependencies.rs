@@ -1,25 +1,22 @@
 //! Finds what a rule's verdicts depend on besides its own options: the attributes that it reads,
 //! and the declarations of its flags.
 //!
-//! A *raw* attribute comes from the adapter, such as `path`. A *derived* attribute is declared in
-//! the policy and computed from other attributes, as a lookup is. A *flag* is a switch that an
-//! operator sets at run time.
-//!
 //! The members of a cluster compare a digest of each rule to detect differences in their
 //! configuration, and that digest covers these dependencies. After a reload, [`Comparison`]
 //! describes how they have changed, since a rule can behave differently although its own text is
 //! the same.
 //!
 //! Except in `of_usage`, the attributes that only a rule's prices (`cost` and `estimate`), queue or
-//! log read are left out. A log changes no verdict. Prices and queues are stored apart from the
-//! `Rule`, and a caller that needs their attributes adds them, as the digest does for prices.
-//! `Comparison` does not, so it misses a change to a lookup that only a price reads.
+//! log read are left out. A log changes no verdict. A caller that needs the attributes of prices or
+//! queues adds them, as the digest does for prices. `Comparison` does not, so it misses a change to
+//! a lookup that only a price reads.
 // spec: rule-13
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::attributes::{Attribute, Attributes, Derivation, LookupTable, Networks};
 use crate::condition::Test;
+use crate::config::Difference;
 use crate::control::Flag;
 use crate::network::Prefixes;
 use crate::policy::export::one_line_values;
@@ -30,9 +27,6 @@ use crate::{RuleIdx, RuleTable};
 
 /// The most entries of a list that one difference names.
 const SHOWN_MAX: usize = 5;
-
-/// A kind of setting, with its old and its new value.
-type Difference = (&'static str, String, String);
 
 /// The flags that a rule tests: that of its `if_flag` or `unless_flag`, and that of its `charge`.
 pub(crate) fn flags(rule: &Rule) -> impl Iterator<Item = &Flag> {
@@ -151,7 +145,7 @@ impl<'a> Comparison<'a> {
         // itself.
         for is in flags(new) {
             if let Some(was) = flags(old).find(|was| was.name == is.name && *was != is) {
-                let difference = ("flag", flag_text(was), flag_text(is));
+                let difference = Difference::new("flag", flag_text(was), flag_text(is));
                 if !all.contains(&difference) {
                     all.push(difference);
                 }
@@ -195,7 +189,7 @@ fn compare(name: &str, was: Option<&Derivation>, is: Option<&Derivation>) -> Vec
             }
             _ => "",
         };
-        all.push((
+        all.push(Difference::new(
             "attribute",
             format!("{name} ({old_text})"),
             format!("{name} ({new_text}){effect}"),
@@ -220,7 +214,7 @@ fn compare(name: &str, was: Option<&Derivation>, is: Option<&Derivation>) -> Vec
             },
         )) if entries(old) != entries(new) => {
             let old_only = only_in(old, new);
-            all.push((
+            all.push(Difference::new(
                 "trusted_proxies",
                 format!("of {name} {old_only}"),
                 only_in(new, old),
@@ -301,7 +295,7 @@ fn compare_lookups(name: &str, old: &LookupTable, new: &LookupTable) -> Vec<Diff
     for ((was, is), keys) in moves.iter().take(SHOWN_MAX) {
         let was = was.unwrap_or("none").escape_debug();
         let is = is.unwrap_or("none").escape_debug();
-        all.push((
+        all.push(Difference::new(
             "lookup",
             format!("{name} of {}: {was}", count_keys(*keys)),
             is.to_string(),
@@ -310,7 +304,7 @@ fn compare_lookups(name: &str, old: &LookupTable, new: &LookupTable) -> Vec<Diff
     let others: usize = moves.values().skip(SHOWN_MAX).sum();
     if others > 0 {
         let was = format!("{name} of {} more: ...", count_keys(others));
-        all.push(("lookup", was, "...".to_owned()));
+        all.push(Difference::new("lookup", was, "...".to_owned()));
     }
     all
 }

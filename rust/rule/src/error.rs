@@ -1,10 +1,6 @@
 //! Errors that reject a rule, and notices about rules that are accepted, with the text of both.
 //!
 //! Each error shows what was written and what to write instead.
-//!
-//! A *domain* is a namespace of rules, and a *limiter* is the name of a rule's counters. A
-//! *descriptor* is a list of key-value entries that describes a request. A sliding window is
-//! divided into *buckets*, which expire one at a time.
 
 use std::fmt;
 use std::sync::Arc;
@@ -415,9 +411,7 @@ pub enum NoticeKind {
     NeedsStatus,
     /// It bans a counter that many clients share.
     SharedBan,
-    /// Its limit depends on an attribute whose name is close to that of an unused lookup. A
-    /// *lookup* is an attribute that the policy derives through a table, such as a plan from an API
-    /// key.
+    /// Its limit depends on an attribute whose name is close to that of an unused lookup.
     MisspeltLookup {
         /// The name as written.
         written: String,

@@ -13,7 +13,7 @@
 //! 5. matches `except_if`, or
 //! 6. lacks an attribute of its key.
 //!
-//! The other rules *apply*. Replaced rules are then removed, followed by the rules after a `last`
+//! The other rules apply. Replaced rules are then removed, followed by the rules after a `last`
 //! rule, and the rest are charged. `replaces` and `last` take effect whenever their rule applies,
 //! and not when it is skipped. A dry run or quota displaces only other dry runs and quotas, so that
 //! adding one changes no verdict. The exception is a limit of envoyproxy/ratelimit, which replaces
@@ -21,19 +21,9 @@
 //!
 //! A rule that needs an unreadable attribute is skipped as [`Dropped::Unreadable`].
 //!
-//! An *attribute* is a named value of a request. A rule with `match: request` can read any
-//! attribute, and any other rule only the key-value entries of the *descriptor* that it matched. A
-//! *flag* is a switch that an operator sets at run time, and a *tier* is a limit that an
-//! attribute's value selects. A *lookup* is an attribute that maps a value through a list, and is
-//! *awaited* until that list has first loaded.
-//!
-//! An ordinary rule is evaluated from its [`Step`] alone, which is a compact form of the rule that
-//! is compiled at load time. A domain's list of steps is its *program*. Phases, flags and keys of
-//! several values read the full [`crate::Rule`], in functions that stay out of line so that the
-//! common path is short.
-//!
-//! A rule *displaces* another when its `replaces` or `last` removes that rule. `Aside` collects the
-//! rules that do so for the current request.
+//! An ordinary rule is evaluated from its [`Step`] alone. Phases, flags and keys of several values
+//! read the full [`crate::Rule`], in functions that stay out of line so that the common path is
+//! short.
 // defines: pol-4
 
 use std::hint::cold_path;

@@ -1,18 +1,9 @@
 //! Explains why a rule does not apply to a request, and finds rules that can never apply.
 //!
-//! The admin API uses this module to answer "why was this request not limited?". A *descriptor* is
-//! the list of key-value entries that describes a request. `explain` compares a descriptor with
-//! each rule's patterns, and `why_dropped` puts into words a reason that evaluation has already
-//! found, such as a failed condition. `never_apply` needs no request: it finds rules that another
-//! rule always overrides.
-//!
-//! A rule matches in one of three ways:
-//!
-//! - `match: all` (`Matching::All`, the default) needs a descriptor with the same keys, in any
-//!   order. Every such rule that matches applies, unless an unlimited rule exempts the descriptor
-//!   from it, or another rule `replaces` it.
-//! - `match: path` also needs the keys in the same order, and only the first such rule applies.
-//! - `match: request` ignores descriptors, and reads the request's named values, its *attributes*.
+//! The admin API uses this module to answer "why was this request not limited?". `explain` compares
+//! a descriptor with each rule's patterns, and `why_dropped` puts into words a reason that
+//! evaluation has already found, such as a failed condition. `never_apply` needs no request: it
+//! finds rules that another rule always overrides.
 //!
 //! The module reuses the table's own matching. This code allocates and scans every rule, so it is
 //! meant for diagnostics and not for the request path.
@@ -64,7 +55,7 @@ pub enum Miss {
     /// The patterns match and no other reason was found. That happens for `match: request` rules,
     /// which [`RuleTable::explain`] does not evaluate.
     ///
-    /// Despite the variant's released name and message, `explain` has no cap on the number of rules
+    /// Despite the variant's name and message, `explain` has no cap on the number of rules
     /// that match. `Dropped::TooMany` is unrelated, and comes from the cap of `RuleTable::gather`.
     BeyondTheCap,
     /// The descriptor has too many entries to match any rule.
@@ -176,8 +167,7 @@ impl RuleTable {
                 how: Behind::Earlier,
             };
         }
-        // An unlimited rule exempts a descriptor only from rules that *cover* it, which means that
-        // they match everything that it does.
+        // An unlimited rule exempts a descriptor only from rules that cover it.
         if rule.mode != Mode::Unlimited {
             for (other, _) in others {
                 if other.mode == Mode::Unlimited && covers(rule, other) {

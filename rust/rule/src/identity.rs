@@ -1,8 +1,5 @@
 //! Hashes a rule into the identity of its counters and the digest of its settings.
 //!
-//! A *member* is one instance in the cluster, and a *limiter* is the name of a rule's counters. A
-//! rule's *descriptors* are the keys, each with a pattern for its value, that it counts by.
-//!
 //! The identity decides which counters a rule uses; the digest lets members detect that their
 //! settings differ. Both hash a fixed encoding of the validated rule, so they are the same on every
 //! member, in every version and for every file format. The digest does depend on the order of lists
@@ -47,7 +44,8 @@ const VALUE_EXACT: u8 = 1;
 const VALUE_PREFIX: u8 = 2;
 const VALUE_SHARED: u8 = 3;
 
-/// 128-bit identity of a limiter's counters.
+/// A 128-bit hash of what a rule counts, which selects its counters; see [`Rule::identity`]. It
+/// leaves the limit out, so changing the limit keeps the counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CounterIdentity(pub [u8; 16]);
 
@@ -152,7 +150,6 @@ impl Rule {
 /// The identities of `rules`, with the epoch of token buckets left out so that they do not depend
 /// on rate or burst.
 ///
-/// A token bucket's *epoch* is its replication interval, which follows from its rate and burst.
 /// Without the epoch, two buckets that differ only in their rates would have one identity, so such
 /// rules also hash their names.
 // spec: bkt-1
@@ -222,8 +219,8 @@ fn encode_identity(rule: &Rule, with_epoch: bool) -> Encoder {
     out
 }
 
-/// The identity of the counters for limit overrides, in fixed windows of `window_ns`. An *override*
-/// is a limit that a caller sends with its request, so it has no rule to hash.
+/// The identity of the counters for limit overrides, in fixed windows of `window_ns`. An override
+/// has no rule to hash.
 // spec: rule-30
 pub(crate) fn override_identity(window_ns: u64) -> CounterIdentity {
     let mut out = Encoder::new(OVERRIDE_KEY);
@@ -407,8 +404,8 @@ fn with_prices(
 }
 
 /// The digests that members compare. Beyond `Rule::digest`, they cover a rule's `overdraft`,
-/// `reserve`, queue, prices, ban and flags, and the *derived* attributes that it reads, which the
-/// policy computes from others. A rule without those keeps its digest from earlier releases.
+/// `reserve`, queue, prices, ban and flags, and the derived attributes that it reads. A rule
+/// without any of these keeps its digest from earlier releases.
 // spec: rule-13
 pub(crate) fn digests_of(rules: &[Rule], attributes: &Attributes) -> Vec<LimitDigest> {
     let derivations = Vec::from_iter(

@@ -2,12 +2,9 @@
 //!
 //! Under a rule with `concurrency`, `reserve` or a deferred charge, a request has something to
 //! release or to pay at its end. A [`Part`] records that for one rule, and a [`Report`] says how
-//! the request ended. Rules are identified by their names on the wire and not by index, so these
-//! records outlive a reload, and a [`Transfer`] can move them to another member.
-//!
-//! A *slot* is one unit of a concurrency limit. A *reservation* is an estimated cost that is held
-//! until the real cost is known. A rule's *name* here is the 64-bit hash that identifies its
-//! counters on every member.
+//! the request ended. Rules are identified by the hashes that name their counters on the wire, and
+//! not by index, so these records outlive a reload, and a [`Transfer`] can move them to another
+//! member.
 
 use super::own_limits::Plan;
 use super::price::Amount;
@@ -22,8 +19,7 @@ pub struct Part {
     pub key: Key,
     /// The hits that the request was admitted with: its estimate, or else 1.
     pub hits: u64,
-    /// The limit of the request's *tier*, which is one of several limits that an attribute such as
-    /// a customer's plan selects.
+    /// The limit of the request's tier.
     pub limit: Option<u32>,
     /// The tier or rate that the request had, if the rule is a token bucket with tiers. It is kept
     /// in a form that stays valid if a reload changes the rule.

@@ -1,6 +1,5 @@
 //! Finds the rules that match a descriptor, without testing every rule.
 //!
-//! A *descriptor* is the list of key-value entries that describes a request, such as `user=ann`.
 //! The rule table builds one index for its `match: all` rules and one for its `match: path` rules,
 //! and queries them for each descriptor. A `match: all` rule accepts its keys in any order, and a
 //! `match: path` rule only in the order written.
@@ -53,7 +52,8 @@ impl Shape {
 /// One string per descriptor entry: sorted by key, or as written for `match: path`.
 type Parts = Box<[Box<[u8]>]>;
 
-/// Rules of one signature, sorted by (parts, index).
+/// The rules that have one combination of exact, any and prefix patterns over a set of keys, sorted
+/// by (parts, index).
 #[derive(Debug)]
 pub(crate) struct Signature {
     /// How each entry of a descriptor is compared.
@@ -88,10 +88,6 @@ impl Group {
                 .map(Signature::new)
                 .collect(),
         }
-    }
-
-    fn max_matches(&self) -> usize {
-        self.signatures.iter().map(Signature::max_matches).sum()
     }
 }
 
@@ -166,15 +162,6 @@ impl Index {
         })
     }
 
-    /// An upper bound on the rules that match one descriptor.
-    pub(crate) fn max_matches(&self) -> usize {
-        self.groups
-            .iter()
-            .map(Group::max_matches)
-            .max()
-            .unwrap_or(0)
-    }
-
     /// An error for each group that has too many signatures.
     pub(crate) fn errors(&self) -> impl Iterator<Item = RuleError> + '_ {
         self.groups.iter().filter_map(too_many_signatures)
@@ -223,15 +210,6 @@ impl Signature {
             rules: rows.iter().map(|row| row.index).collect(),
             parts: rows.iter().map(|row| to_parts(&row.parts)).collect(),
         }
-    }
-
-    /// The most rules that require the same values.
-    fn max_matches(&self) -> usize {
-        self.parts
-            .chunk_by(|a, b| a == b)
-            .map(<[_]>::len)
-            .max()
-            .unwrap_or(0)
     }
 
     /// The rules that match a descriptor, in ascending order. `value` gives the descriptor's value

@@ -1,9 +1,8 @@
 //! Counter keys: a 96-bit keyed hash of a counter identity and a descriptor's values.
 //!
-//! A *descriptor* is the list of key-value entries that describes a request, and a *counter
-//! identity* is a hash of what a rule counts. All members of a cluster hash under one secret, so
-//! they derive the same fixed-size key for a client, and store and replicate counts under that key.
-//! The rule's *reset generation* (`era`) is hashed too, so raising it restarts the rule's counters.
+//! All members of a cluster hash under one secret, so they derive the same fixed-size key for a
+//! client, and store and replicate counts under that key. The rule's reset generation is hashed
+//! too, so raising it restarts the rule's counters.
 //!
 //! Entries are sorted by key, so their order matters only among duplicate keys. Values are
 //! length-prefixed, so a client cannot construct a collision without the secret. Hashing does not
@@ -150,15 +149,20 @@ impl KeyHasher {
         }
     }
 
-    /// The key of a descriptor for one counter identity and reset generation (`era`).
+    /// The key of a descriptor for one counter identity and reset generation .
     ///
     /// Only values are hashed, each with its length, because the identity covers the entries' keys.
     /// The order of entries with distinct keys is ignored up to
     /// [`crate::limits::MAX_DESCRIPTOR_ENTRIES`]; a longer descriptor matches no rule. Does not
     /// allocate.
     // spec: rule-14, rule-15
-    pub fn key(&self, identity: &CounterIdentity, entries: &[(&[u8], &[u8])], era: u32) -> Key {
-        self.key_sharing(identity, entries, era, 0)
+    pub fn key(
+        &self,
+        identity: &CounterIdentity,
+        entries: &[(&[u8], &[u8])],
+        generation: u32,
+    ) -> Key {
+        self.key_sharing(identity, entries, generation, 0)
     }
 
     /// Like [`KeyHasher::key`], but hashes the values selected by `shared` as empty, so that they
@@ -169,10 +173,10 @@ impl KeyHasher {
         &self,
         identity: &CounterIdentity,
         entries: &[(&[u8], &[u8])],
-        era: u32,
+        generation: u32,
         shared: u32,
     ) -> Key {
-        let mut hasher = self.start(identity, era, entries.len());
+        let mut hasher = self.start(identity, generation, entries.len());
         match entries {
             // One value needs no sorting.
             [(_, value)] if shared == 0 => write_value(&mut hasher, value),

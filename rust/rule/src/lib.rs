@@ -5,17 +5,15 @@
 //! every member and in every version. Matching a descriptor and computing its key do not allocate.
 //! Counting happens elsewhere, and the crate does no I/O.
 //!
-//! A *descriptor* is a list of key-value *entries* that describes a request, such as `user=alice`.
-//! A *domain* is a namespace of rules, and a *limiter* is the name of a rule's counters. A *member*
-//! is one instance in the cluster, and an *adapter* is the code that passes it requests, such as
-//! the nginx module. The *reference service* is envoyproxy/ratelimit.
+//! Terms such as attribute, descriptor, domain and member have the meanings that the manual's
+//! glossary gives them, in `docs/concepts.md`.
 //!
 //! A rule passes through these forms:
 //!
 //! 1. [`policy`] reads a file, or nginx reads a directive, into a [`RuleConfig`].
 //! 2. [`RuleConfig::build`] checks how its options combine, and gives a [`Rule`].
 //! 3. [`RuleTable`] checks the rules against each other, indexes them, and compiles each into a
-//!    *step* and each domain into a *program*. Requests read only that table.
+//!    step and each domain into a program. Requests read only that table.
 
 #![forbid(unsafe_code)]
 

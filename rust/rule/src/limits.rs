@@ -2,9 +2,6 @@
 //!
 //! The bounds limit the memory and the time that a configuration can cost. Most are checked when it
 //! loads, and exceeding one is then an error that names the bound.
-//!
-//! A *descriptor* is a list of key-value entries that describes a request, and an *attribute* is a
-//! named value of a request. A *node* is one value in a YAML or TOML document.
 
 /// Maximum rules in a configuration. Rules are indexed by `u16`, whose last value is unused.
 pub const MAX_RULES: usize = 65_535;
@@ -38,7 +35,7 @@ pub const CALENDAR_MONTH_NS: u64 = 2_629_746_000_000_000 - 1;
 pub(crate) const IN_FLIGHT_NS: u64 = 1_000_000_007;
 /// Fastest rate of a token bucket, in hits per second.
 pub const MAX_HITS_PER_SECOND: u64 = u32::MAX as u64;
-/// Shortest *epoch* of a token bucket, which is the interval by which its hits are replicated.
+/// Shortest epoch of a token bucket.
 pub const MIN_TOKEN_EPOCH_NS: u64 = 1_000_000_000;
 /// Maximum digits in a rate, before and after the decimal point combined.
 pub const MAX_RATE_DIGITS: usize = 18;

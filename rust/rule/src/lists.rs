@@ -1,9 +1,7 @@
 //! Finds the lookups of a policy that follow a file or a URL, and says what rules do while one of
 //! them has not loaded.
 //!
-//! A *lookup* is an attribute that maps a request's value through a table, such as from an API key
-//! to a plan. A lookup *follows* its *source*, a file or a URL, by loading it again when it
-//! changes. `gabion-lists` does the loading, and this module has the queries on the policy.
+//! `gabion-lists` does the loading.
 //!
 //! If a source has invalid rows and the lookup has no complete list yet, it takes the valid rows,
 //! provided that there are at least `min_keys`, and marks them as *partial*. If a key is listed
@@ -13,11 +11,10 @@
 //! *awaited*. Rules then fail open:
 //!
 //! - A rule that reads its limit from the lookup applies the highest of its own limit and its
-//!   *tiers* (the limits that the lookup's values select), or `unlimited` if it has no tiers.
-//! - Other rules that read the lookup are skipped. Their `replaces` and `last`, which *displace*
-//!   other rules from a request, still apply, since a general rule would otherwise limit the
-//!   clients that the lookup would spare. That holds only against a rule that may be stricter; see
-//!   `may_spare`.
+//!   tiers, or `unlimited` if it has no tiers.
+//! - Other rules that read the lookup are skipped. Their `replaces` and `last` still apply, since a
+//!   general rule would otherwise limit the clients that the lookup would spare. That holds only
+//!   against a rule that may be stricter; see `may_spare`.
 //!
 //! A member that is starting waits for the entries before it reports that it is ready. A reload
 //! does not make a ready member wait again. A reload in the first 15 s, before the member has
@@ -96,8 +93,7 @@ pub fn entries_of(attribute: &Attribute) -> Option<Arc<Snapshot>> {
 /// Whether a policy only tests that a key is in a lookup, and never reads its value: no rule,
 /// price, queue or other attribute does.
 ///
-/// The reader of a list then accepts keys without values. A *price* is a cost that is computed from
-/// attributes.
+/// The reader of a list then accepts keys without values.
 pub fn is_only_tested(rules: &[Rule], attributes: &Attributes, lookup: &Attribute) -> bool {
     let name = &*lookup.name;
     let mut rules = attributes.rules_seeing(lookup, rules);

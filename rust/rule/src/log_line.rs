@@ -146,7 +146,12 @@ limits:
             Some("no")
         );
         let table = RuleTable::with_attributes(read.rules, &read.attributes).unwrap();
-        let source = |slot: u16| match table.sources().iter().nth(usize::from(slot)).unwrap() {
+        let source = |source_index: u16| match table
+            .sources()
+            .iter()
+            .nth(usize::from(source_index))
+            .unwrap()
+        {
             b"peer" => Found::Value(b"127.0.0.1"),
             b"forwarded" => Found::Value(b"203.0.113.50"),
             b"path" => Found::Value(b"/v2/"),

@@ -13,10 +13,7 @@
 //! A `match: request` rule that requires `status` also gets a warning, since it can never deny. A
 //! limit that reads a misspelling of a lookup's name gets one too.
 //!
-//! A value's `Subject` is what its attribute holds, judging by the attribute's name: a method, a
-//! status, a path, an address or a route. A *notation* is a pattern that only makes sense for one
-//! subject, such as `4xx`, `10.0.0.0/8` or `get`. The checks are heuristics, and only produce
-//! warnings.
+//! The checks are heuristics, and only produce warnings.
 // defines: attr-14
 
 use std::net::IpAddr;
@@ -35,8 +32,7 @@ const PASTED: &str = "pasted text with typographic or invisible characters";
 /// Where a value is written, which decides what it can express.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Position {
-    /// A condition, or a *capture*, which extracts a part of a value. Both take wildcards and
-    /// notations.
+    /// A condition or a capture. Both take wildcards and notations.
     Pattern,
     /// An entry of a rule's key, whose only wildcard is a final `*`.
     Descriptor,

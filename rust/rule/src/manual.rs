@@ -4,9 +4,6 @@
 //! *term* is one word with the time of the command and the length of the ban or exemption, and
 //! every member keeps the value with the greatest term. A later command therefore overrides an
 //! earlier one, in whichever order they arrive. Lifting a ban writes a later term of 0 seconds.
-//!
-//! A *key* is the hash under which a rule counts one client, and a *member* is one instance in the
-//! cluster.
 // spec: ban-12 to ban-14, ban-17
 
 use super::network::Network;

@@ -78,20 +78,20 @@ impl Matches {
 
     /// Inserts in sorted order. When full, drops the highest index.
     pub(crate) fn insert(&mut self, rule: RuleIdx) {
-        let mut slot = self.len();
-        if slot == MAX_MATCHED_RULES {
+        let mut position = self.len();
+        if position == MAX_MATCHED_RULES {
             if rule > self.rules[MAX_MATCHED_RULES - 1] {
                 return;
             }
-            slot -= 1;
+            position -= 1;
         } else {
             self.len += 1;
         }
-        while slot > 0 && self.rules[slot - 1] > rule {
-            self.rules[slot] = self.rules[slot - 1];
-            slot -= 1;
+        while position > 0 && self.rules[position - 1] > rule {
+            self.rules[position] = self.rules[position - 1];
+            position -= 1;
         }
-        self.rules[slot] = rule;
+        self.rules[position] = rule;
     }
 }
 

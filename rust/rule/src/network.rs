@@ -4,7 +4,6 @@
 //! client. With an IPv6 prefix of 64, all addresses of a /64 share a counter.
 //!
 //! The module also finds addresses in the values of a request, to test them against such networks.
-//! A *hop* is one address in a forwarded header, and a *masked* address has been cut to a prefix.
 
 use std::fmt;
 use std::net::IpAddr;

@@ -1,9 +1,8 @@
 //! The time units of limit overrides, which a caller sends with its request.
 //!
 //! An *override* is a limit such as 100 per minute that takes the place of a configured rule. It
-//! has no rule to identify its counters, so all overrides of one unit share a *counter identity*,
-//! the hash from which counter keys are derived. That identity does not depend on the
-//! configuration, so all members agree on it.
+//! has no rule to identify its counters, so all overrides of one unit share a counter identity.
+//! That identity does not depend on the configuration, so all members agree on it.
 
 use crate::identity::{CounterIdentity, override_identity};
 

@@ -12,13 +12,8 @@
 //! are 2^28 parts, which refill in 2 s. A key of 50r/s gets a burst of 100, and pays 2^28 / 100
 //! parts a hit.
 //!
-//! A *row* is one count in the counter table, and has 32 bits. A window counts in *units* of one or
-//! more hits, and a key whose limit is too large for that also uses a *coarse* row with a larger
-//! unit.
-//!
-//! A *lookup* is a list that maps one attribute to another, such as API keys to plans. Its entries
-//! are written in the policy, or come from a file or URL. A `concurrency` rule limits the requests
-//! in flight, each of which holds a *slot*. It is stored as a window of a special length.
+//! A row of the counter table has 32 bits. A window counts in units of one or more hits, and a key
+//! whose limit is too large for that also uses a coarse row with a larger unit.
 // spec: pol-14, pol-24
 
 pub mod buckets;
@@ -462,7 +457,7 @@ pub fn tier_value<'v>(
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     readers: Vec<Reader>,
-    /// Whether a rule's *price*, which computes a request's hits, uses the values as factors.
+    /// Whether a rule's price uses the values as factors.
     has_weights: bool,
 }
 

@@ -1,10 +1,6 @@
 //! Decides which rule wins when several match a request: through `replaces`, `unlimited`, or the
 //! order of `match: path` rules. Lookups do not allocate.
 //!
-//! A *limiter* is the name of a rule's counters, which defaults to the rule's name and which
-//! several rules can share. A *descriptor* is a list of key-value entries, and a request can have
-//! several.
-//!
 //! A rule's `replaces` lists up to 256 limiters of its domain. If the rule matches any descriptor,
 //! the rules with those limiters are removed from the whole request, even if the rule is itself
 //! replaced. Unlimited rules are never removed, and a dry run removes only dry runs. An unknown
@@ -15,8 +11,7 @@
 //! cover that unlimited rule. A `match: path` rule hides later path rules that it covers.
 //!
 //! The rule table applies these rules to each request. This module gives it `Replacing` and
-//! `covers`, and has two checks that run when the rules are loaded. A *dry run* is a rule that
-//! counts and reports, but never denies.
+//! `covers`, and has two checks that run when the rules are loaded.
 // defines: rule-21
 
 use std::collections::BTreeMap;
@@ -182,7 +177,7 @@ pub(crate) fn never_match(rules: &[Rule]) -> Vec<(usize, usize)> {
             continue;
         }
         // The rules that cover this one, itself included. There is one sorted list for each
-        // *signature*, which is a combination of exact, any and prefix patterns over these keys.
+        // signature.
         let lists = paths.covering(rule);
         // These keys have too many combinations of patterns. Building the table will reject them,
         // so bound the time spent on them here.

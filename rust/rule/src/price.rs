@@ -9,10 +9,6 @@
 //! once: to 33 hits here. A request that a lookup does not list gets the lookup's highest weight,
 //! so that an unknown model is never undercharged. If a value is missing, the sum is only a lower
 //! bound; see [`Amount`].
-//!
-//! An *attribute* is a named value of a request. A *lookup* is an attribute that maps another
-//! attribute through a table, such as a model to its price. The table is written in the policy, or
-//! is a *list* that loads from a file or a URL.
 // spec: prc-1
 
 mod read;

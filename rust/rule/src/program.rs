@@ -1,8 +1,7 @@
 //! Compiles each domain into a [`Program`] when the table is built.
 //!
-//! A *domain* is a namespace of rules, and each request names one. Its *program* lists the rules
-//! that such a request has to evaluate, so that the request path searches as little as possible. A
-//! *step* is the compiled form of one rule.
+//! A program lists the rules that a request of its domain has to evaluate, so that the request path
+//! searches as little as possible.
 //!
 //! A program has the `match: request` rules, which read any attribute of a request. It also has a
 //! shortcut for the common descriptor with a single entry, such as `user=alice`: if every rule for
@@ -131,13 +130,6 @@ impl Programs {
             has_only_requests: rules.iter().all(|rule| rule.matching == Matching::Request),
             by_domain,
         }
-    }
-
-    /// An upper bound on the rules that apply to one set of attributes.
-    pub(crate) fn max_matches(&self) -> usize {
-        let programs = self.by_domain.values();
-        let bounds = programs.map(|program| program.requests.max_matches());
-        bounds.max().unwrap_or(0)
     }
 }
 

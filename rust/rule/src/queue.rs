@@ -1,12 +1,9 @@
 //! The option `queue`, under which a request waits for a slot or for quota instead of being denied.
 //!
-//! The waiting itself happens in other crates. This module validates the option, ranks a
-//! request's queues so that every member takes them in the same order, and finds a request's
-//! *tenant*: the value of `fair_by`, among whose values a queue takes turns.
-//!
-//! A *slot* is one unit of a `concurrency` limit, and *quota* is room under a rate. For example, a
-//! rule for a vendor's API has one counter for all customers, and `fair_by: customer` keeps one
-//! busy customer from starving the others.
+//! The waiting itself happens in other crates. This module validates the option, ranks a request's
+//! queues so that every member takes them in the same order, and finds a request's [`Tenant`]. For
+//! example, a rule for a vendor's API has one counter for all customers, and `fair_by: customer`
+//! keeps one busy customer from starving the others.
 
 use crate::attributes::value::Values;
 use crate::bindings::UNBOUND;

@@ -1,18 +1,13 @@
-//! The inputs and results of evaluating rules against a request, and the released functions for it.
+//! The inputs and results of evaluating rules against a request.
 //!
 //! A caller supplies the request's attributes as `Values`, and the hasher and run-time state as a
 //! `Context`. For each rule it gets either `Applies`, with the counter key to charge, or `Dropped`,
 //! with the reason why the rule was skipped. The module `evaluate` has the evaluation itself, and
-//! most public functions here are stable wrappers around it.
+//! most public functions here are wrappers around it.
 //!
 //! One rule can *displace* others, through `replaces` or `last`. A request can have several
 //! descriptors, so the caller collects such rules in one [`Aside`], and `stands_aside` then says
 //! whether a rule is displaced.
-//!
-//! A *flag* is a switch that operators set at run time, and that turns rules on or off. Its value
-//! is a `Share`, the percentage of keys for which it is on. A rule's *tiers* give it other limits
-//! by the value of an attribute. A *lookup* is an attribute that comes from a table, which may have
-//! to load from a file or a URL first.
 //!
 //! Nothing here locks or counts hits, and only [`Aside`] can allocate.
 
@@ -122,7 +117,7 @@ impl fmt::Debug for FlagStates<'_> {
 pub struct Context<'c> {
     /// Computes counter keys.
     pub hasher: &'c KeyHasher,
-    /// Returns a rule's reset generation (*era*): a number in its keys that an operator's reset
+    /// Returns a rule's reset generation : a number in its keys that an operator's reset
     /// raises, so that counting starts again from zero.
     pub era: &'c dyn Fn(RuleIdx) -> u32,
     /// The request's flag values.

@@ -6,11 +6,6 @@
 //!
 //! A rule that requires an attribute to have an exact value or a prefix, in its descriptors or in a
 //! single `only_if` alternative, is indexed by that value. Other rules are always candidates.
-//!
-//! An *attribute* is a named value of a request, and an `AttributeRef` is its name resolved to an
-//! index. `only_if` is a list of alternatives, each of which holds if all its clauses do. A `Shape`
-//! says which part of a value is compared: all of it, a prefix of some length, or nothing. A `Step`
-//! is the compiled form of a rule, which has its references.
 // defines: pol-2
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +16,6 @@ use crate::condition::Test;
 use crate::index::Shape;
 use crate::limits::MAX_REQUEST_RULES;
 use crate::matches::{RuleIdx, merge};
-use crate::normal_form;
 use crate::rule::Rule;
 use crate::step::Step;
 
@@ -86,11 +80,6 @@ impl DomainIndex {
         }
     }
 
-    /// An upper bound on the rules that apply to one set of attributes.
-    pub(crate) fn max_matches(&self) -> usize {
-        self.unindexed.len() + self.lookups.iter().map(Lookup::max_matches).sum::<usize>()
-    }
-
     /// Whether every rule is a candidate for every request.
     #[inline(always)]
     pub(crate) fn is_scanned(&self, scan: Scan) -> bool {
@@ -150,8 +139,7 @@ struct Lookup {
 }
 
 impl Lookup {
-    /// The rules for the attribute's value, and those for its *normal form*, which is the standard
-    /// spelling of a path or a host.
+    /// The rules for the attribute's value, and the rules for its normal form.
     fn candidates(&self, values: &(impl Values + ?Sized)) -> [&[RuleIdx]; 2] {
         match values.value(&self.name, self.attribute) {
             Found::Value(value) => {
@@ -172,15 +160,6 @@ impl Lookup {
             return &[];
         };
         self.by_value.get(part).map_or(&[], Vec::as_slice)
-    }
-
-    /// An upper bound on the candidates for one request.
-    fn max_matches(&self) -> usize {
-        // A path or a host is looked up twice, as it is and in its normal form.
-        let has_normal_form = normal_form::Kind::of(&self.name).is_some();
-        let forms = if has_normal_form { 2 } else { 1 };
-        let longest = self.by_value.values().map(Vec::len).max().unwrap_or(0);
-        self.rules.len().min(forms * longest)
     }
 }
 

@@ -1,13 +1,6 @@
 //! A validated rule, its parts and its one-line description.
 //!
-//! A rule says which requests it counts, how many it admits, and what happens to the excess. A
-//! request arrives as *descriptors*, which are lists of key-value entries such as `user=alice`, or
-//! as a set of named *attributes*. Two hashes of a rule are mentioned below. Its *identity* selects
-//! its counters, so changing the identity restarts them. Its *digest* covers its settings, and the
-//! members of a cluster compare digests to detect differences.
-//!
-//! A *flag* is a switch that operators set at run time. A rule's *tiers* give it other limits by
-//! the value of an attribute, and with `limit_from` an attribute's value is itself the limit.
+//! A rule says which requests it counts, how many it admits, and what happens to the excess.
 //!
 //! A [`Rule`] made by [`crate::RuleConfig::build`] has been validated on its own. Conflicts between
 //! rules are checked when their table is built.
@@ -259,7 +252,8 @@ pub struct Rule {
     pub name: String,
     /// Namespace of the rule; a request names its domain.
     pub domain: String,
-    /// The named set of counters; the rule's name by default.
+    /// The name of the rule's counters, by which `replaces` and resets refer to the rule. It is the
+    /// rule's name by default, and several rules can share it.
     pub limiter: String,
     /// What is counted, as written.
     pub descriptors: Vec<DescriptorPattern>,

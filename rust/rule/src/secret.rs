@@ -2,8 +2,7 @@
 //! encrypts the text of denied keys. [`KeyHasher`] itself never exposes the secret.
 //!
 //! The *counter secret* is the key under which all members of a cluster hash a request's values
-//! into counter keys. These are free functions in an unstable module so that they stay out of the
-//! released API of `KeyHasher`.
+//! into counter keys.
 
 use crate::key::KeyHasher;
 

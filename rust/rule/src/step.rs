@@ -7,10 +7,6 @@
 //! A step is immutable, apart from `billed`, and lives in the rule table at its rule's index. The
 //! module `evaluate` runs it for each request. To *bind* an attribute is to resolve its name to an
 //! index, so that a request needs no search by name.
-//!
-//! An *attribute* is a named value of a request, and a rule's *descriptor* lists the attributes of
-//! its counter key. A *flag* is a switch that operators set at run time. *Tiers* select a limit by
-//! an attribute's value. A *lookup* is an attribute that comes from a table.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

@@ -2,24 +2,10 @@
 //!
 //! The table is built when a configuration is loaded, and requests then only read it. A rule is
 //! known by its index in the configuration, and most fields are arrays or indexes over those
-//! numbers. Adapters use the table to find the rules that match a *descriptor*, which is a list of
-//! key-value entries such as `user=alice`, and to compute their counter keys. Flags, conditions and
-//! `match: request` rules are evaluated in `evaluate`.
+//! numbers. Adapters use the table to find the rules that match a descriptor, and to compute their
+//! counter keys. Flags, conditions and `match: request` rules are evaluated in `evaluate`.
 //!
-//! Each rule has a *counter identity*, which is a hash of what it counts. Its first 64 bits are the
-//! *name* of the rule's counters on the wire between members. Each rule also has a *digest* of its
-//! settings, which members compare. The `any_*` answers let a request skip the features that no
-//! rule uses.
-//!
-//! Other terms:
-//!
-//! - An *attribute* is a named value of a request. The caller supplies raw attributes, and the
-//!   policy computes *derived* ones from them.
-//! - A *flag* is a switch that operators set at run time.
-//! - A *signature* is one combination of exact, any and prefix patterns over a set of keys. An
-//!   `Index` needs one binary search for each signature.
-//! - A *reset generation*, or `era`, is a number in each counter key that an operator's reset
-//!   raises, so that counting starts again.
+//! The `any_*` answers let a request skip the features that no rule uses.
 
 use crate::attributes::value::Values;
 use crate::attributes::{Attributes, BoundAttributes, SourceNames};
@@ -244,7 +230,7 @@ impl RuleTable {
         Some(self.key_identities.get(usize::from(rule))?.short())
     }
 
-    /// The counter key of a descriptor that matched `rule`, in reset generation `era`. `None` if
+    /// The counter key of a descriptor that matched `rule`, in a reset `generation`. `None` if
     /// there is no such rule. Does not allocate.
     // spec: rule-14, rule-22
     pub fn key(
@@ -252,9 +238,9 @@ impl RuleTable {
         hasher: &KeyHasher,
         rule: RuleIdx,
         entries: &[(&[u8], &[u8])],
-        era: u32,
+        generation: u32,
     ) -> Option<Key> {
-        self.key_with_identities(&self.key_identities, hasher, rule, entries, era)
+        self.key_with_identities(&self.key_identities, hasher, rule, entries, generation)
     }
 
     /// The hash by which a flag's percentage selects keys. Unlike [`RuleTable::key`], it depends on
@@ -292,7 +278,7 @@ impl RuleTable {
         hasher: &KeyHasher,
         rule: RuleIdx,
         entries: &[(&[u8], &[u8])],
-        era: u32,
+        generation: u32,
     ) -> Option<Key> {
         let identity = identities.get(usize::from(rule))?;
         // A bit for each entry whose values all share one counter, and so are not hashed.
@@ -301,11 +287,11 @@ impl RuleTable {
         if self.forest.is_some() && self.reference(rule).is_some() {
             let key =
                 reference::counter_key(self.rule(rule)?, identity, entries, |identity, entries| {
-                    hasher.key_sharing(identity, entries, era, shared)
+                    hasher.key_sharing(identity, entries, generation, shared)
                 });
             return Some(key);
         }
-        Some(hasher.key_sharing(identity, entries, era, shared))
+        Some(hasher.key_sharing(identity, entries, generation, shared))
     }
 
     /// Whether any rule has `replaces`. If not, [`RuleTable::replaces`] can be skipped.
@@ -368,7 +354,7 @@ impl RuleTable {
         &self.steps.flags
     }
 
-    /// The raw attributes that `match: request` rules need from the adapter, by slot.
+    /// The raw attributes that `match: request` rules need from the adapter.
     pub fn sources(&self) -> &SourceNames {
         &self.steps.sources
     }
@@ -445,14 +431,6 @@ impl RuleTable {
     /// the rules, and settings that are in no digest.
     pub fn fingerprint(&self) -> u64 {
         fingerprint_of(&self.digests)
-    }
-
-    /// An upper bound on the rules that apply to one descriptor or set of attributes. It takes time
-    /// linear in the rules, so call it when they are loaded.
-    pub fn max_matches(&self) -> usize {
-        // Only the first path rule applies.
-        let has_paths = !self.paths.is_empty() || self.forest.is_some();
-        self.groups.max_matches() + usize::from(has_paths) + self.programs.max_matches()
     }
 
     /// Overwrites `out` with the first [`MAX_MATCHED_RULES`] rules that match a descriptor and

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use gabion_observe::masking::masked_description;
-use gabion_rule::config::differences;
+use gabion_rule::config::{Difference, differences};
 use gabion_rule::dependencies::Comparison;
 use gabion_rule::{Rule, RuleTable};
 use gabion_support::prose::listed;
@@ -37,7 +37,7 @@ pub enum What {
     /// Some of the rule's options changed, or an attribute or a flag that it reads.
     Changed {
         /// Each changed option's name, old value and new value.
-        parts: Vec<(&'static str, String, String)>,
+        parts: Vec<Difference>,
         /// Whether its counts are kept.
         kept: bool,
     },
@@ -60,10 +60,10 @@ impl fmt::Display for Change {
             What::Added(text) => write!(f, "added: {}", masked_description(text)),
             What::Removed => f.write_str("removed"),
             What::Changed { parts, kept } => {
-                for (i, (part, was, is)) in parts.iter().enumerate() {
+                for (i, Difference { setting, old, new }) in parts.iter().enumerate() {
                     let comma = if i == 0 { "" } else { ", " };
-                    let values = masked_description(&format!("{was} -> {is}"));
-                    write!(f, "{comma}{part} {values}")?;
+                    let values = masked_description(&format!("{old} -> {new}"));
+                    write!(f, "{comma}{setting} {values}")?;
                 }
                 f.write_str(if *kept {
                     "; its counts are kept"

@@ -1,10 +1,9 @@
 //! Resolves the names of attributes to numbers when a policy loads, so that a request looks nothing
 //! up by name.
 //!
-//! A *raw* attribute comes from the adapter, such as `path`. A *derived* attribute is computed from
-//! others, as a lookup or the client's address is. Each raw attribute that the policy reads gets a
-//! *slot* in [`SourceNames`], by which the adapter supplies its value. Each derived attribute gets
-//! an [`Origin`], which says how to compute it from slots and from other derived attributes.
+//! Each raw attribute that the policy reads gets an index in [`SourceNames`], by which the adapter
+//! supplies its value. Each derived attribute gets an [`Origin`], which says how to compute it from
+//! other attributes.
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -18,21 +17,21 @@ use crate::error::RuleError;
 use crate::limits::MAX_SOURCE_ATTRIBUTES;
 use crate::network::{Network, Prefixes};
 
-/// The names of the raw attributes that a configuration needs. A slot is an index into this list.
+/// The names of the raw attributes that a configuration needs.  An attribute is known by its index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SourceNames(Vec<Box<[u8]>>);
 
 impl SourceNames {
-    /// Returns a name's slot, assigning one if needed.
+    /// Returns a name's index, assigning one if needed.
     ///
     /// # Errors
     /// There are more than [`MAX_SOURCE_ATTRIBUTES`] names.
-    pub fn slot(&mut self, name: &[u8]) -> Result<u16, RuleError> {
-        if let Some(slot) = self.find(name) {
-            return Ok(slot);
+    pub fn index_of(&mut self, name: &[u8]) -> Result<u16, RuleError> {
+        if let Some(index) = self.find(name) {
+            return Ok(index);
         }
-        let slot = u16::try_from(self.0.len()).unwrap_or(u16::MAX);
-        if usize::from(slot) >= MAX_SOURCE_ATTRIBUTES {
+        let index = u16::try_from(self.0.len()).unwrap_or(u16::MAX);
+        if usize::from(index) >= MAX_SOURCE_ATTRIBUTES {
             return Err(RuleError::OutOfRange {
                 setting: "attributes",
                 text: String::from_utf8_lossy(name).into_owned(),
@@ -40,22 +39,22 @@ impl SourceNames {
             });
         }
         self.0.push(name.into());
-        Ok(slot)
+        Ok(index)
     }
 
-    /// Returns a name's slot, if it has one.
+    /// Returns a name's index, if it has one.
     pub fn find(&self, name: &[u8]) -> Option<u16> {
         let at = self.0.iter().position(|known| &**known == name)?;
         u16::try_from(at).ok()
     }
 
-    /// The name in a slot; empty if the slot is out of range.
+    /// The name at an index; empty if the index is out of range.
     #[inline]
-    pub fn name(&self, slot: u16) -> &[u8] {
-        self.0.get(usize::from(slot)).map_or(&[], |name| name)
+    pub fn name(&self, index: u16) -> &[u8] {
+        self.0.get(usize::from(index)).map_or(&[], |name| name)
     }
 
-    /// The names, by slot.
+    /// The names, by index.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> {
         self.0.iter().map(|name| &**name)
     }
@@ -134,17 +133,17 @@ impl Trusted {
 }
 
 impl BoundAttributes {
-    /// Binds the inputs of all derivations; raw ones get a slot in `names`.
+    /// Binds the inputs of all derivations; raw ones get an index in `names`.
     ///
     /// # Errors
-    /// As [`SourceNames::slot`].
+    /// As [`SourceNames::index_of`].
     pub fn bind(attributes: &Attributes, names: &mut SourceNames) -> Result<Self, RuleError> {
         let mut bound = BoundAttributes {
             attributes: attributes.clone(),
             origins: Vec::with_capacity(attributes.iter().len()),
         };
         for attribute in attributes.iter() {
-            // If several policies were joined, a name can have several meanings. The *scope* has
+            // If several policies were joined, a name can have several meanings. The scope has
             // the derived attributes that this attribute's own policy means by its input names.
             let scope = attributes.scope_of_inputs(attribute);
             let declared = match &attribute.derivation {
@@ -165,8 +164,6 @@ impl BoundAttributes {
                             .collect(),
                     },
                     prefixes: Prefixes {
-                        // `Networks` holds this setting, since the released variant cannot gain a
-                        // field.
                         ipv4: *ipv4_prefix,
                         ipv6: *ipv6_prefix,
                     },
@@ -189,10 +186,10 @@ impl BoundAttributes {
     }
 
     /// Resolves a name among all derived attributes, whichever policy declares them. Any other name
-    /// is a raw attribute, and gets a slot in `names`.
+    /// is a raw attribute, and gets an index in `names`.
     ///
     /// # Errors
-    /// As [`SourceNames::slot`].
+    /// As [`SourceNames::index_of`].
     pub fn reference(
         &self,
         name: &[u8],

@@ -1,9 +1,7 @@
 //! Declarations of derived attributes, and the checks on their names, sizes and cycles.
 //!
-//! An *attribute* is a named value of a request. The adapter supplies the *raw* ones, such as
-//! `path`, and a policy can *derive* others from them: the client's address behind proxies, a part
-//! of a value, or the result of a table lookup. This module only holds and validates the
-//! declarations. `bound` resolves their names, and `resolve` computes their values for a request.
+//! This module only holds and validates the declarations. `bound` resolves their names, and
+//! `resolve` computes their values for a request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! Evaluates attributes for the admin API, where an operator gives the values instead of a request.
 //!
-//! For example, an operator asks for the quota of `plan=pro, user=alice`. A *derived* attribute,
-//! such as a plan that is looked up by API key, is normally computed from *raw* attributes of a
-//! request. An operator may give the value of a derived attribute directly, and need not know the
-//! raw attributes behind it. The module also re-exports the scopes of attributes for other crates.
+//! For example, an operator asks for the quota of `plan=pro, user=alice`. A derived attribute, such
+//! as a plan that is looked up by API key, is normally computed from raw attributes of a request.
+//! An operator may give the value of a derived attribute directly, and need not know the raw
+//! attributes behind it. The module also re-exports the scopes of attributes for other crates.
 
 pub use crate::attributes::join::{Part, join};
 pub use crate::attributes::scope::Scope;
@@ -27,9 +27,8 @@ impl<'g> Given<'g> {
 }
 
 impl<'g> Source<'g> for Given<'g> {
-    fn raw(&self, slot: u16) -> Found<'g> {
-        // A *slot* is the number that a raw attribute's name got when the policy loaded.
-        let name = self.table.sources().name(slot);
+    fn raw(&self, source_index: u16) -> Found<'g> {
+        let name = self.table.sources().name(source_index);
         self.find(name).map_or(Found::Absent, Found::of)
     }
 
@@ -93,7 +92,6 @@ pub fn rival_client_addresses(table: &RuleTable) -> Option<(&str, &str)> {
 /// gain the exception for `/health`. A condition that cannot be evaluated (`None`) excludes
 /// nothing.
 pub fn excludes(table: &RuleTable, index: RuleIdx, known: &[u8], values: &impl Values) -> bool {
-    // The *step* has the rule's conditions in compiled form.
     let (Some(rule), Some(step)) = (table.rule(index), table.step(index)) else {
         return false;
     };

@@ -14,10 +14,6 @@
 //! Such declarations also count once towards the limit of 64 attributes. Lookups that have the same
 //! name also share the customers that are recorded for usage exports, as the lookups of two members
 //! do (spec: use-7).
-//!
-//! A *raw* attribute is a value of a request that its adapter supplies, such as `path`. A *derived*
-//! attribute is computed from others, as by a lookup. A *domain* is a namespace of rules.
-//! `Positions` is a set of attributes, with one bit for each position in the joined list.
 // defines: attr-15
 
 use std::collections::{BTreeMap, BTreeSet};

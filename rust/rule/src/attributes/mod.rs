@@ -1,8 +1,9 @@
-//! Request attributes: raw ones that the adapter supplies, and ones derived from them.
+//! The attributes of a request. The adapter supplies the *raw* attributes, such as `path`, and a
+//! policy computes *derived* attributes from them.
 //!
-//! A request is a set of key-value attributes. The section `attributes` of a policy declares the
-//! derived ones: the client's address behind proxies, a captured part of another value, or the
-//! result of a table lookup. All adapters share this code, so they derive the same values.
+//! The section `attributes` of a policy declares the derived attributes: the client's address
+//! behind proxies, a captured part of another value, or the result of a table lookup. All adapters
+//! share this code, so they derive the same values.
 //!
 //! ```text
 //! attributes:

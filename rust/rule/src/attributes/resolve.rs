@@ -1,20 +1,16 @@
 //! Computes the attributes of one request.
 //!
-//! The adapter supplies *raw* attributes, such as `path`, through [`Source`]. It is asked by
-//! *slot*, which is the number that each name got when the policy loaded. *Derived* attributes are
-//! computed from others: the client's address behind proxies, a captured part of a value, or the
-//! result of a lookup.
+//! The adapter supplies raw attributes through [`Source`].
 //!
 //! A [`Resolver`] lives for one request. It computes each derived attribute on first use and keeps
 //! it in a `OnceCell`, so it is computed at most once and without allocating. In the same way it
-//! caches the *normal forms* of the path and the host, which are their standard spellings, such as
-//! `/login` for `/%6cogin`.
+//! caches the normal forms of the path and the host.
 //!
 //! This code is on the request path, so rare cases are kept out of line.
 //!
 //! Reading an attribute gives a `Found`. `Absent` means that the request does not have the
 //! attribute, and `Failed` that it could not be evaluated. Both pass on to whatever derives from
-//! it. A *hop* is an address from the connection or from the forwarded header.
+//! it.
 
 use std::cell::{Cell, OnceCell};
 use std::hint::cold_path;
@@ -37,14 +33,14 @@ use crate::normal_form::{Kind, Normal};
 
 /// An adapter's raw attributes for a request whose data lives for `'r`.
 pub trait Source<'r> {
-    /// The raw attribute for a slot of [`super::SourceNames`]. May be called repeatedly.
-    fn raw(&self, slot: u16) -> Found<'r>;
+    /// The raw attribute for an index of [`super::SourceNames`]. May be called repeatedly.
+    fn raw(&self, source_index: u16) -> Found<'r>;
 
     /// Like [`Source::raw`], but an empty value is absent. A source that never gives an empty value
     /// can override this to skip the check.
     #[inline(always)]
-    fn found(&self, slot: u16) -> Found<'r> {
-        match self.raw(slot) {
+    fn found(&self, source_index: u16) -> Found<'r> {
+        match self.raw(source_index) {
             Found::Value(value) => Found::of(value),
             missing => missing,
         }
@@ -70,8 +66,8 @@ pub trait Source<'r> {
 }
 
 impl<'r, F: Fn(u16) -> Found<'r>> Source<'r> for F {
-    fn raw(&self, slot: u16) -> Found<'r> {
-        self(slot)
+    fn raw(&self, source_index: u16) -> Found<'r> {
+        self(source_index)
     }
 }
 
@@ -190,7 +186,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
     #[inline(always)]
     pub fn value(&self, attribute: AttributeRef) -> Found<'_> {
         match attribute {
-            AttributeRef::Source(slot) => self.raw(slot),
+            AttributeRef::Source(source_index) => self.raw(source_index),
             AttributeRef::Derived(index) => self.derived_value(index),
         }
     }
@@ -277,8 +273,8 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
     }
 
     #[inline(never)]
-    fn raw(&self, slot: u16) -> Found<'r> {
-        self.source.found(slot)
+    fn raw(&self, source_index: u16) -> Found<'r> {
+        self.source.found(source_index)
     }
 
     /// Returns a derived attribute, computing it on first use. `None` only if `index` belongs to
@@ -330,7 +326,9 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
     ) -> Derived<'r> {
         let found = match inputs {
             [AttributeRef::Source(peer), AttributeRef::Source(forwarded)] => {
-                self.client([peer, forwarded], trusted, |slot| self.raw(slot))
+                self.client([peer, forwarded], trusted, |source_index| {
+                    self.raw(source_index)
+                })
             }
             _ => self.client_of_derived(inputs, trusted),
         };
@@ -405,7 +403,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
     #[inline(never)]
     fn capture(&self, from: AttributeRef, pattern: &Glob) -> Derived<'r> {
         let found = match from {
-            AttributeRef::Source(slot) => self.raw(slot),
+            AttributeRef::Source(source_index) => self.raw(source_index),
             AttributeRef::Derived(index) => match self.derived(index) {
                 Some(Derived::Bytes(found)) => *found,
                 // The value does not live for `'r`, so the part is found by its position.
@@ -479,15 +477,15 @@ impl<'r, S: Source<'r>> Values for Resolver<'r, S> {
     #[inline(always)]
     fn normal_form(&self, name: &[u8], at: AttributeRef) -> Option<&[u8]> {
         let kind = Kind::of(name)?;
-        let AttributeRef::Source(slot) = at else {
+        let AttributeRef::Source(source_index) = at else {
             return None;
         };
         let is_value = &self.normal_forms.is_value[kind as usize];
         if is_value.get() {
             return None;
         }
-        let value = self.raw(slot).value()?;
-        let sent = self.source.as_sent(slot).unwrap_or(value);
+        let value = self.raw(source_index).value()?;
+        let sent = self.source.as_sent(source_index).unwrap_or(value);
         // `normal_part` gives the normal form cheaply if that is a part of the sent text. Most
         // values are those very bytes, so comparing the pointers saves comparing the contents.
         let part = kind.normal_part(sent);

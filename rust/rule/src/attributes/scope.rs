@@ -1,9 +1,7 @@
 //! Tells which derived attribute a name means in a domain.
 //!
-//! A *derived* attribute is a value that a policy computes from a request, such as the result of a
-//! lookup, and a *raw* attribute comes from the adapter, such as `path`. A *domain* is a namespace
-//! of rules. One policy has one attribute of each name. A member that runs several policies, as the
-//! Envoy module does for several filters, joins their attributes into one list, in which a name can
+//! One policy has one attribute of each name. A member that runs several policies, as the Envoy
+//! module does for several filters, joins their attributes into one list, in which a name can
 //! appear more than once. A [`Scope`] is a view of that list which hides every attribute that the
 //! name does not mean for one domain, or for the inputs of one attribute. With a single policy,
 //! nothing is hidden.
@@ -135,7 +133,7 @@ impl<'a> Scope<'a> {
     ) -> Result<AttributeRef, RuleError> {
         match self.position(name).and_then(|at| u8::try_from(at).ok()) {
             Some(index) => Ok(AttributeRef::Derived(index)),
-            None => Ok(AttributeRef::Source(names.slot(name)?)),
+            None => Ok(AttributeRef::Source(names.index_of(name)?)),
         }
     }
 

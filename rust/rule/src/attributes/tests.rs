@@ -75,7 +75,7 @@ fn resolve(attributes: &Attributes, request: &[(&str, &str)], name: &str) -> Opt
             }
         })
         .collect();
-    let source = |slot: u16| raw[usize::from(slot)];
+    let source = |source_index: u16| raw[usize::from(source_index)];
     let resolver = Resolver::new(&bound, &source);
     match resolver.value(asked) {
         Found::Value(value) => Some(String::from_utf8(value.to_vec()).unwrap()),
@@ -139,8 +139,8 @@ fn attributes_are_computed_lazily_and_once() {
     let group = bound.reference(b"group", &mut names).unwrap();
     let asked = RefCell::new(Vec::new());
     let path = names.find(b"path").unwrap();
-    let source = |slot: u16| {
-        asked.borrow_mut().push(slot);
+    let source = |source_index: u16| {
+        asked.borrow_mut().push(source_index);
         Found::Value(b"/api/v4/virtual_registries/packages/npm/7/x")
     };
     let resolver = Resolver::new(&bound, &source);
@@ -160,7 +160,7 @@ fn an_untrusted_private_peer_is_reported_to_the_caller() {
     let bound = BoundAttributes::bind(&attributes, &mut names).unwrap();
     let client = bound.reference(b"client_ip", &mut names).unwrap();
     let peer = names.find(b"peer").unwrap();
-    let source = |slot: u16| match slot == peer {
+    let source = |source_index: u16| match source_index == peer {
         true => Found::Value(b"10.0.0.2"),
         false => Found::Value(b"203.0.113.50"),
     };

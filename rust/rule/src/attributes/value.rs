@@ -1,9 +1,7 @@
 //! The types through which rules read a request's attributes.
 //!
-//! An *attribute* is a named value, such as `path`. It is either *raw*, which means that the
-//! adapter supplies it, or *derived* from other attributes by the policy. Rules read both through
-//! `Values`, so the same evaluation works for a whole request and for the key-value entries of one
-//! descriptor.
+//! Rules read raw and derived attributes through `Values`, so the same evaluation works for a whole
+//! request and for the key-value entries of one descriptor.
 
 /// The result of looking up an attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +38,7 @@ impl<'a> Found<'a> {
 /// A resolved attribute name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum AttributeRef {
-    /// A raw attribute, by its slot in [`super::SourceNames`].
+    /// A raw attribute, by its index in [`super::SourceNames`].
     Source(u16),
     /// A derived attribute, by its index in the configuration.
     Derived(u8),

@@ -213,9 +213,25 @@ fn descriptor(pattern: &DescriptorPattern) -> DescriptorConfig {
     config
 }
 
-/// Each option in which two rules differ: its key, and its old and new value, each shortened to one
-/// line.
-pub fn differences(old: &Rule, new: &Rule) -> Vec<(&'static str, String, String)> {
+/// A setting that a reload has changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Difference {
+    /// The option, or the kind of declaration.
+    pub setting: &'static str,
+    /// The old value, on one line.
+    pub old: String,
+    /// The new value, on one line.
+    pub new: String,
+}
+
+impl Difference {
+    pub(crate) fn new(setting: &'static str, old: String, new: String) -> Difference {
+        Difference { setting, old, new }
+    }
+}
+
+/// Each option in which two rules differ. Long values are shortened.
+pub fn differences(old: &Rule, new: &Rule) -> Vec<Difference> {
     let mut all = Vec::new();
     let old_config = compared_config(old);
     let new_config = compared_config(new);
@@ -229,13 +245,13 @@ pub fn differences(old: &Rule, new: &Rule) -> Vec<(&'static str, String, String)
         let was = value_of(&old_options, key);
         let is = value_of(&new_options, key);
         if was != is {
-            all.push((key, shown(was), shown(is)));
+            all.push(Difference::new(key, shown(was), shown(is)));
         }
     }
     // A limit beyond 32 bits is counted in units of several hits. The unit is no option, but a
     // change of it restarts the counters, so it is reported.
     if old.unit() != new.unit() {
-        all.push((
+        all.push(Difference::new(
             "hits per count",
             old.unit().to_string(),
             new.unit().to_string(),

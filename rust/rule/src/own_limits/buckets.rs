@@ -1,12 +1,10 @@
 //! Derives the keys of the table rows that a key uses under a token bucket with tiers.
 //!
-//! A *row* is one entry of the counter table, and a row's *debt* is what it has been charged and
-//! has not yet refilled.
+//! A row's *debt* is what it has been charged and has not yet refilled.
 //!
-//! Such a bucket counts *parts* of its burst, and a key's rate, here called its *plan*, sets the
-//! *scale*: how many parts a hit takes. For example, a plan with twice the rate pays half as many
-//! parts for a hit. A count of parts means something only under one scale, and a key's plan can
-//! change. So each plan that a key has had lately keeps up to three rows:
+//! A key's plan sets its scale, as the parent module describes. A count of parts means something
+//! only under one scale, and a key's plan can change. So each plan that a key has had lately keeps
+//! up to three rows:
 //!
 //! - Its own row, which counts its parts.
 //! - A *marker*, whose key encodes the plan's scale. The plan lasts while its marker has debt.

@@ -1,12 +1,9 @@
 //! Remembers which rate a request had under a token bucket with tiers, until it is charged at its
 //! end.
 //!
-//! A *tier* is one of a rule's named rates, which an attribute selects, and `limit_from` reads a
-//! rate from the request itself. A bucket with either option counts *parts* of its burst, and a
-//! rate sets how many parts a hit takes, which is its *scale*. A reload may change the rule while
-//! the request runs, and the old number of parts would then mean another rate. So the request keeps
-//! a [`Plan`], which names its tier or its rate, and is converted to parts again under the rule as
-//! it is when the request ends.
+//! A reload may change the rule while the request runs, and the old number of parts would then mean
+//! another rate. So the request keeps a [`Plan`], which names its tier or its rate, and is
+//! converted to parts again under the rule as it is when the request ends.
 // spec: slt-8
 
 use std::num::NonZeroU32;

@@ -1,11 +1,11 @@
 //! The table rows that together make up a key's usage under a window.
 //!
-//! A *row* is one count in the counter table. It has 32 bits, in the rule's *unit* of hits, which
-//! suits the limits that are written in the rule. The option `limit_from`, which reads a limit from
-//! the request, can give a key a far larger or smaller limit. Such a key is counted in a further
-//! row, under a derived key and in another unit: a *coarse* row for a large limit, or a *fine* row
-//! for a small one. Its usage is the sum of all its rows, so it survives any change of limit.
-//! Counts only grow, so each row's refunds are counted in a row of their own and subtracted.
+//! A row has 32 bits, in the rule's unit of hits, which suits the limits that are written in the
+//! rule. The option `limit_from` can give a key a far larger or smaller limit. Such a key is
+//! counted in a further row, under a derived key and in another unit: a *coarse* row for a large
+//! limit, or a *fine* row for a small one. Its usage is the sum of all its rows, so it survives any
+//! change of limit. Counts only grow, so each row's refunds are counted in a row of their own and
+//! subtracted.
 // spec: bud-3, bud-4
 
 use crate::key::Key;

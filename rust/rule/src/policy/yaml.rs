@@ -1,8 +1,7 @@
 //! Parses a YAML document into a tree of [`Node`]s with line and column positions.
 //!
-//! An *anchor* (`&name`) names a value, an *alias* (`*name`) repeats it, and a *merge key* (`<<`)
-//! copies the entries of other mappings. Aliases are expanded into copies, so a few nested ones
-//! could otherwise fill the memory.
+//! Aliases and merge keys are expanded into copies, so a few nested ones could otherwise fill the
+//! memory.
 //!
 //! Bad input (binary, not UTF-8, huge, an alias bomb) gives an error with a position and never
 //! panics. Scalars stay text; the code that reads a key decides its type.

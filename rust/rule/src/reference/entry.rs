@@ -5,9 +5,7 @@
 //! reports as in the service. It has a text form so that a converted policy can be printed and
 //! loaded again.
 //!
-//! A *level* is one key of the path from the root to the node. Its *composite key* is the service's
-//! name for it: `user_alice` for the key `user` with the value `alice`, or `user` if it has no
-//! value.
+//! A *level* is one key of the path from the root to the node.
 
 use std::fmt;
 use std::str::FromStr;

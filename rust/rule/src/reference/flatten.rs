@@ -9,9 +9,7 @@
 //! level's exact values, its wildcards as written, then the key alone, each followed by everything
 //! below it.
 //!
-//! A descriptor's *composite key* is the service's name for it, such as `plan_free`, and its *path*
-//! joins the composite keys from the root with dots. A *limiter* is the name of a rule's counters.
-//! A *notice* is a message for the operator that does not reject the file.
+//! A descriptor's path joins the composite keys from the root with dots.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -21,9 +21,6 @@
 //! A set of files is accepted or rejected as a whole. Every setting but the unused top-level `name`
 //! is honoured, rejected with its position, or mentioned in a notice. `docs/reference/ratelimit.md`
 //! lists the differences.
-//!
-//! A *notice* is a message for the operator that does not reject the files. A *limiter* is the name
-//! of a rule's counters, by which `replaces` refers to the rule.
 // defines: rule-24
 
 use std::collections::BTreeMap;

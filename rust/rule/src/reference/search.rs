@@ -1,10 +1,10 @@
 //! Matches descriptors as envoyproxy/ratelimit does, for rules with the `reference` option. The
 //! trees are built with the rule table, and searching them does not allocate.
 //!
-//! A *descriptor* is a request's list of key-value entries, and each entry descends one level of
-//! its domain's tree. The service joins a key and its value with `_`, so the entry `user=alice`
-//! looks for a child named `user_alice`. Each level takes the child named `key_value`, else the
-//! first wildcard that matches that text, else the child named `key`. The search never backtracks.
+//! Each entry of a request's descriptor descends one level of its domain's tree. The service joins
+//! a key and its value with `_`, so the entry `user=alice` looks for a child named `user_alice`.
+//! Each level takes the child named `key_value`, else the first wildcard that matches that text,
+//! else the child named `key`. The search never backtracks.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

@@ -2,8 +2,7 @@
 //!
 //! `read` builds these types from each file, and `flatten` converts them to native rules. In
 //! between, this module checks that a domain is defined in only one file, unless merging is on. It
-//! also checks that the *composite keys* of each level are unique. A composite key is the service's
-//! name for a descriptor, such as `user_alice` for the key `user` with the value `alice`.
+//! also checks that the composite keys of each level are unique.
 
 use std::collections::BTreeMap;
 

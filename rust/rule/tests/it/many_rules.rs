@@ -67,7 +67,6 @@ fn only_relevant_rules_of_fifty_thousand_are_evaluated() {
         }
     });
     assert_eq!(table.never_apply(), []);
-    assert_eq!(table.max_matches(), 4);
     assert_eq!(table.by_name("d", "r49999"), Some(49_999));
     let request: Descriptor<'_> = &[(b"k", b"v12499"), (b"method", b"GET")];
     assert_eq!(matches(&table, &request[..1]), [49_996, 49_997]);
@@ -117,7 +116,6 @@ fn matching_many_rules_does_not_displace_a_later_one() {
         assert_eq!(matches(&table(count, prefix), request), all);
         let table = table(count, |i| format!("match: request, {}", prefix(i)));
         assert_eq!(evaluate(&table, request, Scan::Indexed).0, all);
-        assert_eq!(table.max_matches(), count);
     }
 }
 
@@ -173,7 +171,6 @@ fn the_request_index_agrees_with_evaluating_every_rule() {
             let request: Descriptor<'_> = &[(b"x", x), (b"y", y), (b"z", z)];
             let (expected, _) = evaluate(&table, request, Scan::All);
             assert_eq!(evaluate(&table, request, Scan::Indexed).0, expected);
-            assert!(expected.len() <= table.max_matches());
             applied.extend(expected);
         }
         assert!(applied.len() > 300, "{}", applied.len());

@@ -198,7 +198,7 @@ fn a_diff_names_only_the_option_that_changed() {
         let [old, new] = ["", added].map(|s| round_trip(&load(&format!("rate: 9/s, {base} {s}"))));
         let diff = differences(&old, &new).into_iter();
         let diff: Vec<_> = diff
-            .map(|(key, a, b)| format!("{key} {a} -> {b}"))
+            .map(|one| format!("{} {} -> {}", one.setting, one.old, one.new))
             .collect();
         assert_eq!(diff, [expected]);
     }

@@ -43,7 +43,7 @@ fn joined(policies: &[Policy], supplied: &[&str]) -> Result<RuleTable, RuleError
 
 /// A rule's key, for a request with the raw attributes a=0, b=1, c=2 and d=3.
 fn key(table: &RuleTable, rule: RuleIdx) -> String {
-    let source = |slot| match table.sources().name(slot) {
+    let source = |source_index| match table.sources().name(source_index) {
         [letter] => Found::of(&b"0123"[usize::from(letter - b'a')..][..1]),
         _ => Found::Absent,
     };

@@ -1,8 +1,7 @@
 //! Where a lookup's entries come from: a file that is watched, or a URL that is polled.
 //!
-//! A *lookup* maps a request's value to another, such as an API key to a plan. These types only
-//! hold its settings, as the policy gives them, and `gabion-lists` does the reading. A *copy* is
-//! one version of the source's content.
+//! These types only hold a lookup's settings, as the policy gives them, and `gabion-lists` does the
+//! reading. A *copy* is one version of the source's content.
 
 use std::path::PathBuf;
 
