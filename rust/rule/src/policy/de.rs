@@ -143,7 +143,6 @@ impl<'d> Cursor<'d, '_> {
             let (message, near) = advice::unknown_key(&self.path, &entry.key, known);
             let path = self.path_of(&entry.key);
             self.problems.at_near(entry.pos, &path, message, near);
-            self.problems.set_accepted_keys(known);
         }
     }
 }

@@ -25,8 +25,6 @@ pub struct Problems {
     found: RefCell<Vec<PolicyError>>,
     /// The number of errors beyond [`MAX_REPORTED_ERRORS`].
     more: RefCell<usize>,
-    /// See [`Problems::accepted_keys`].
-    accepted: RefCell<Vec<&'static str>>,
 }
 
 impl Problems {
@@ -36,7 +34,6 @@ impl Problems {
             file: file.into(),
             found: RefCell::default(),
             more: RefCell::default(),
-            accepted: RefCell::default(),
         }
     }
 
@@ -88,16 +85,6 @@ impl Problems {
         });
     }
 
-    /// All keys that the last mapping with an unknown key accepts. A message lists only a few, so
-    /// this is how a test compares a list of settings with the reader.
-    pub fn accepted_keys(&self) -> Vec<&'static str> {
-        self.accepted.borrow().clone()
-    }
-
-    pub(super) fn set_accepted_keys(&self, keys: &[&'static str]) {
-        self.accepted.replace(keys.to_vec());
-    }
-
     /// Whether nothing was reported.
     pub fn is_empty(&self) -> bool {
         self.found.borrow().is_empty()
@@ -141,11 +128,6 @@ impl<'d, 'p> MapReader<'d, 'p> {
         self.cursor.node.pos
     }
 
-    /// Path of the mapping, empty for the document.
-    pub fn path(&self) -> &str {
-        &self.cursor.path
-    }
-
     /// Path of a key of this mapping, as messages print it.
     pub fn path_of(&self, key: &str) -> String {
         self.cursor.path_of(key)
@@ -174,21 +156,6 @@ impl<'d, 'p> MapReader<'d, 'p> {
         self.cursor.key(key).read()
     }
 
-    /// Converts the text of a key with `parse`, and reports its error.
-    fn parsed<T>(
-        &mut self,
-        key: &'static str,
-        parse: impl FnOnce(&str) -> Result<T, String>,
-    ) -> Option<T> {
-        match parse(self.text(key)?) {
-            Ok(value) => Some(value),
-            Err(message) => {
-                self.problem(key, message);
-                None
-            }
-        }
-    }
-
     /// The value of a key, of any type. `None` if the key is absent or null.
     pub fn node(&mut self, key: &'static str) -> Option<&'d Node> {
         self.known.push(key);
@@ -199,14 +166,6 @@ impl<'d, 'p> MapReader<'d, 'p> {
     pub fn has(&mut self, key: &'static str) -> bool {
         self.known.push(key);
         self.cursor.node.get(key).is_some()
-    }
-
-    /// Reports `advice` if this obsolete key is present.
-    pub fn renamed(&mut self, key: &'static str, advice: &str) {
-        if self.cursor.node.get(key).is_some() {
-            self.known.push(key);
-            self.problem(key, advice);
-        }
     }
 
     /// The text of a key; any scalar is text.
@@ -223,24 +182,10 @@ impl<'d, 'p> MapReader<'d, 'p> {
         self.text(key)
     }
 
-    /// A boolean, which may also be written `on`, `off`, `yes` or `no`.
-    pub fn bool(&mut self, key: &'static str) -> Option<bool> {
-        self.value(key)
-    }
-
     /// A whole number in a range; decimal, or hexadecimal with `0x`; `_` may group digits.
     pub fn u64_in(&mut self, key: &'static str, range: RangeInclusive<u64>) -> Option<u64> {
-        self.parsed(key, |text| values::whole_number(text, range))
-    }
-
-    /// A duration in nanoseconds, in a range.
-    pub fn duration_ns(&mut self, key: &'static str, range: RangeInclusive<u64>) -> Option<u64> {
-        self.parsed(key, |text| values::duration_ns(text, range))
-    }
-
-    /// A size in bytes, in a range.
-    pub fn size_bytes(&mut self, key: &'static str, range: RangeInclusive<u64>) -> Option<u64> {
-        self.parsed(key, |text| values::size_bytes(text, range))
+        let text = self.text(key)?;
+        self.cursor.key(key).keep(values::whole_number(text, range))
     }
 
     /// A value that must be one of `words`.

@@ -5,6 +5,7 @@ use crate::error::Place;
 use crate::limits::{MAX_DOCUMENT_BYTES, MAX_REPORTED_ERRORS};
 use crate::rule::{Algorithm, Mode, ValuePattern};
 use proptest::prelude::*;
+use values::{Nanos, Size};
 use yaml::{Node, Value};
 
 fn errors(yaml: &str) -> Vec<String> {
@@ -315,12 +316,18 @@ fn the_typed_getters_check_kinds_and_ranges() {
     assert_eq!(map.u64_in("big", 0..=u64::MAX), None);
     assert_eq!(map.u64_in("neg", 0..=255), None);
     assert_eq!(map.u64_in("absent", 0..=255), None);
-    assert_eq!(map.bool("on"), Some(true));
-    assert_eq!(map.bool("off"), None);
-    assert_eq!(map.duration_ns("tick", 1..=1_000_000_000), Some(10_000_000));
-    assert_eq!(map.duration_ns("slow", 1..=1_000_000_000), None);
-    assert_eq!(map.size_bytes("size", 0..=u64::MAX), Some(64 << 20));
-    assert_eq!(map.size_bytes("huge", 0..=u64::MAX), None);
+    assert_eq!(map.value("on"), Some(true));
+    assert_eq!(map.value::<bool>("off"), None);
+    assert_eq!(
+        map.value::<Nanos<1, 1_000_000_000>>("tick"),
+        Some(Nanos(10_000_000))
+    );
+    assert_eq!(map.value::<Nanos<1, 1_000_000_000>>("slow"), None);
+    assert_eq!(
+        map.value::<Size<0, { u64::MAX }>>("size"),
+        Some(Size(64 << 20))
+    );
+    assert_eq!(map.value::<Size<0, { u64::MAX }>>("huge"), None);
     assert_eq!(map.texts("list"), Some(vec!["a", "b"]));
     assert_eq!(map.texts("one"), Some(vec!["c"]));
     assert_eq!(map.texts("bad"), Some(vec!["a"]));

@@ -176,7 +176,7 @@ fn parse_u64(text: &str) -> Option<u64> {
     u64::from_str_radix(&digits.replace('_', ""), radix).ok()
 }
 
-pub(super) fn duration_ns(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
+fn duration_ns(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
     // The error gets its key from its position, so the parser needs no name for the setting.
     match parse_duration_ns("", text) {
         Ok(ns) if range.contains(&ns) => Ok(ns),
@@ -191,7 +191,7 @@ pub(super) fn duration_ns(text: &str, range: RangeInclusive<u64>) -> Result<u64,
     }
 }
 
-pub(super) fn size_bytes(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
+fn size_bytes(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
     let shown = shorten(text);
     match parse_size_bytes(text) {
         Some(size) if range.contains(&size) => Ok(size),
