@@ -286,7 +286,7 @@ limits: []
         ("  a: {}", "write one of client_address, capture, lookup"),
         ("  a: {captures: {}}", "did you mean capture?"),
         (
-            "  a: {lookup: {from: x, values: {a: b}}, capture: {}}",
+            "  a: {lookup: {from: x, values: {a: b}}, client_address: {}}",
             "an attribute may have only one of",
         ),
         ("  a:", "attributes.a: "),
