@@ -187,8 +187,8 @@ impl Metadata {
                 self.number(RETRY_AFTER_MS, ns.div_ceil(1_000_000).max(1));
             }
         }
-        // A paced rule divides its limit among the members. The request was denied by this member's
-        // share, although the cluster has not reached the limit.
+        // A strict rule divides its limit among the members. The request was denied by this
+        // member's share, although the cluster has not reached the limit.
         if shown.is_on_share() {
             self.put("on_share", Kind::BoolValue(true));
         }

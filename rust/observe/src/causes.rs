@@ -26,7 +26,7 @@ pub fn describe(cause: Cause) -> &'static str {
         Cause::KeyTooLong => "a descriptor is too long and was not counted",
         Cause::NegativeHits => {
             "a refund (is_negative_hits) was cut short: it exceeds what the key has used, or its \
-             rule is paced or strict"
+             rule has pace: strict"
         }
         Cause::OverrideIgnored => "a request brings its own limit, and it is ignored",
         Cause::PredicateFailed => {

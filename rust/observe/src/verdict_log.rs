@@ -166,7 +166,7 @@ impl VerdictLine {
             used = self.reading.used,
             limit = self.reading.limit,
             reset_s = gabion_admit::retry_after_seconds(self.wait_ns.max(1)),
-            // Under `pace: paced` or `strict`, a member may use only its share of a limit. This is
+            // Under `pace: strict`, a member may use only its share of a limit. This is
             // set if that share is used up, and not the whole limit.
             on_share = self.reading.is_share_used_up().then_some(true),
             suppressed,

@@ -150,10 +150,10 @@ impl std::fmt::Debug for Admission<'_> {
 }
 
 impl Limiter {
-    /// As [`Limiter::check`], but asks each key's owner for the rules with `pace: exact` or
-    /// `paced`. That takes a round trip, unless the key is known to be exhausted. If an owner does
-    /// not answer in time, this decides locally. Under a `concurrency` rule, the result holds a
-    /// slot. Needs a tokio runtime with timers.
+    /// As [`Limiter::check`], but asks each key's owner for the rules with `pace: exact`. That
+    /// takes a round trip, unless the key is known to be exhausted. If an owner does not answer in
+    /// time, this decides locally. Under a `concurrency` rule, the result holds a slot. Needs a
+    /// tokio runtime with timers.
     ///
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(async {

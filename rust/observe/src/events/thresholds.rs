@@ -8,7 +8,7 @@
 //! rule that is enforced or a dry run. It excludes reservations (the estimated costs of requests in
 //! flight), and the hits of a request that another rule denies. If the limit denies the request, or
 //! would, the level is 100%. That does not hold if only reservations or the member's share of a
-//! paced limit deny the request, or if its cost is above the whole limit, since the key may then
+//! strict limit deny the request, or if its cost is above the whole limit, since the key may then
 //! have quota left. A refund, a request that fails open, and a key that is unlimited, closed (by a
 //! limit of 0), exempt or banned have no level. [`Level`] does this arithmetic.
 //!

@@ -88,7 +88,7 @@ fn a_burst_gets_the_limit_and_is_counted_once() {
 
 // spec: exa-1
 #[test]
-fn a_paced_rule_has_no_shares_and_explain_names_the_owner() {
+fn a_limit_of_one_is_exact_and_explain_names_the_owner() {
     let members = exact_cluster::<3>();
     let explain = |member: &Member| {
         stdout(&[
