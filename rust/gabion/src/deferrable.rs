@@ -10,8 +10,7 @@ use gabion_observe::history::rule_id;
 use gabion_rule::own_limits::is_deferred;
 use gabion_rule::{RuleIdx, RuleTable};
 
-/// The digests of the deferrable rules. A *digest* is the hash of a rule's settings, by which
-/// gossip knows the rule.
+/// The digests of the deferrable rules. Gossip knows a rule by its digest.
 ///
 /// Exact limits, pacing, reservations, limits per key, `notify` and usage exports all expect a hit
 /// to have reached every member after a heartbeat, so rules with any of those are left out.

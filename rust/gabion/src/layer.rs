@@ -200,7 +200,7 @@ where
         Box::pin(async move {
             let mut admitted = match passed {
                 Passed::Admitted(admitted) => admitted,
-                // A *parked* request must wait and be decided again. That wait is boxed, so that it
+                // A parked request must wait and be decided again. That wait is boxed, so that it
                 // does not enlarge the future of every other request.
                 Passed::Parked(parked) => match Box::pin(parked.wait()).await {
                     Ok(admitted) => admitted,

@@ -57,7 +57,7 @@ impl TableSpecs {
         for (index, rule) in order.filter_map(|index| Some((index, rules.rule(index)?))) {
             let name = rules.counter_name(index).unwrap_or_default();
             let is_billed = !billed.is_empty() && billed.contains(&rule_id(rules, index));
-            // The two differ for a rule with *tiers*, whose limit depends on the key. See `pump`.
+            // The two differ for a rule with tiers, whose limit depends on the key. See `pump`.
             let [table, pump] = [SubSpec::of(rule), SubSpec::least(rule)].map(|mut spec| {
                 if !needs_rows(rule.mode) {
                     spec.cardinality = Some(1);

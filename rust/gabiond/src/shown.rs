@@ -1,10 +1,9 @@
 //! How a rule is described in a response: `name`, `requests_per_unit`, `unit`, headers and the
-//! denial body. Windows and token buckets are translated into the protocol's units.
+//! denial body.
 //!
 //! Envoy's protocol can state a limit only as a whole number per second, minute, hour or longer
-//! unit, while a rule can have any window or rate. A policy builds one `Shown` for each rule when
-//! it is loaded, and responses clone its fields. A *limit override* is a limit that a request
-//! states for itself, and *tiers* give one rule different limits for different clients.
+//! unit, while a rule can have any window or rate. The translation is done once, when a
+//! configuration is loaded, and responses clone the result.
 
 use bytes::Bytes;
 use gabion_admit::headers::RuleText;

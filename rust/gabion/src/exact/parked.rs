@@ -234,9 +234,7 @@ impl Owners {
         self.link.get().map_or(0, ExactLink::member)
     }
 
-    /// Has the driver deliver a release to the member that holds its lease. A *lease* keeps the
-    /// slots and reservations of a request that gabiond has admitted, and a *release* is the
-    /// caller's message that ends the lease.
+    /// Has the driver deliver a release to the member that holds its lease.
     ///
     /// Returns whether some member had the lease, `Some(None)` if that is not known in time, and
     /// `None` if there is no driver to take the release.

@@ -192,7 +192,7 @@ impl Parked {
 
 impl Admitted {
     /// Holds the request back. A client that leaves meanwhile has used nothing, so the guard is
-    /// marked as *unserved*, and dropping it charges no estimate.
+    /// marked as unserved, and dropping it charges no estimate.
     pub(super) async fn sleep(&mut self, delay: Duration) {
         self.guard.set_unserved(true);
         tokio::time::sleep(delay).await;

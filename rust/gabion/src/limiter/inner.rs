@@ -132,8 +132,8 @@ impl Inner {
 
     /// Decides a request whose attributes are listed, and counts it once its decision is final.
     ///
-    /// An asynchronous request can take several calls. It is *parked* while it must wait for a
-    /// delay, a queue or another member, and `context.open` keeps its progress meanwhile.
+    /// An asynchronous request can take several calls. While it is parked, `context.open` keeps its
+    /// progress.
     /// `sampled_at` is when its decision began, if it is sampled.
     #[inline(never)]
     pub(crate) fn decide_listed(

@@ -42,7 +42,7 @@ pub(crate) struct OpenRequest {
 pub(crate) struct AsyncContext<'s> {
     /// `None` until the request needs it, which most never do.
     pub(crate) open: &'s mut Option<OpenRequest>,
-    /// What the rules that *reserve* hold against their limits until the real cost is known.
+    /// What the rules that reserve hold against their limits until the real cost is known.
     pub(crate) estimate: Estimate,
     pub(crate) prices: Option<Prices<'s>>,
 }
@@ -274,8 +274,7 @@ impl Request<'_> {
 
     /// Samples an admission, or continues with any other result of [`Turn::run`]. `Charged` means
     /// that the table has denied the request or could not count it, and `Selected` that the request
-    /// is rare. A few requests are *sampled*, which records their keys and latency for the admin
-    /// API.
+    /// is rare.
     #[inline(always)]
     pub(super) fn conclude_run<R: Respond>(
         &self,

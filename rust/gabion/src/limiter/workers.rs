@@ -63,7 +63,7 @@ struct Active<P> {
 #[derive(Default)]
 struct Requests {
     counted: AtomicU64,
-    /// How much of `counted` has been added to the *tally*, the totals that metrics read.
+    /// How much of `counted` has been added to the [`Tally`].
     passed_on: AtomicU64,
 }
 

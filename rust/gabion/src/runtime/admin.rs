@@ -1,10 +1,7 @@
 //! Presents a runtime to metrics, status and the admin API.
 //!
-//! The *runtime* is a running member: its policy, counters and gossip thread (the *driver*). An
-//! *adapter* is the program around it, such as gabiond, and implements [`Adapter`]. Each admin
-//! request takes a [`View`] of it, which pins one policy and one snapshot of gossip, so that a page
-//! is consistent even during a reload. The view implements the traits that the crate `gabion-admin`
-//! renders its pages from.
+//! Each admin request takes a [`View`] of its [`Adapter`], which pins one policy and one snapshot
+//! of gossip, so that a page is consistent even during a reload.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -154,7 +151,7 @@ impl<R: Deref<Target: Adapter>> View<R> {
 /// The state of a rule of `policy`.
 ///
 /// The snapshot may be from before a reload, when `index` meant another rule. So the bound is
-/// looked up with the rule's *digest* too, which is a hash of its settings.
+/// looked up with the rule's digest too.
 pub(crate) fn rule_state<'p>(
     policy: &'p impl Policy,
     gossip: Option<&DriverSnapshot>,
@@ -235,9 +232,6 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
     }
 
     fn slots(&self) -> Option<Usage> {
-        // A *slot* is what a request in flight holds. An adapter that does not see its requests
-        // end, such as gabiond, keeps slots under *leases* that expire, and also reports how those
-        // ended.
         let usage = Usage::of(self.policy.ruleset().slot_memory.table()?);
         #[cfg(feature = "exact")]
         if <R::Target as Adapter>::Policy::HAS_LEASES {

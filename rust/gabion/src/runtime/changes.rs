@@ -3,9 +3,7 @@
 //!
 //! A reload logs the result, and `gabiond check` can show it in advance, so that an operator learns
 //! when an edit resets counts. Rules are paired by domain and name. A changed rule keeps its counts
-//! if its *counter identity* is the same. That is a hash of the settings that define what is
-//! counted, such as the keys and the window, but not the limit. A token bucket also keeps its
-//! counts if it has the same *lineage*, an id that does not depend on its rate or burst.
+//! if its `CounterIdentity` is the same, or for a token bucket its [lineage](RuleTable::lineage).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -29,7 +29,7 @@ pub type Counters = Table<RawMem>;
 /// One configuration: a [`Ruleset`], and what an adapter derives from it.
 pub trait Policy: Send + Sync + 'static {
     /// Whether the adapter keeps slots for remote callers, who may never release them. Each such
-    /// slot is kept under a *lease*, which expires.
+    /// slot is kept under a lease, which expires.
     const HAS_LEASES: bool = false;
 
     /// The rules and their counters.
@@ -64,7 +64,7 @@ pub struct Resources {
     pub hasher: KeyHasher,
     /// `None` if there is nothing to count.
     pub counters: Option<Arc<Counters>>,
-    /// What operators have commanded: flag overrides, and *reset generations*. A rule's generation
+    /// What operators have commanded: flag overrides, and reset generations. A rule's generation
     /// is hashed into its keys, so raising it resets all of the rule's counters.
     pub registry: Arc<Registry>,
     /// The slots in use.

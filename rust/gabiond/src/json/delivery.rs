@@ -1,7 +1,7 @@
 //! Takes back the slots of `/json` answers that their caller never gets.
 //!
-//! An answer can carry the id of a *lease*, a slot that stays in use until the caller releases it
-//! or it expires. The lease is followed through three stages, and revoked if it is lost in any:
+//! An answer can carry the id of a lease, which is followed through three stages, and revoked if
+//! it is lost in any:
 //!
 //! 1. [`LeasedBody`] has it until the HTTP server reads the answer's body.
 //! 2. [`Unsent`] has it until the connection, a [`Delivery`], next writes.

@@ -47,7 +47,7 @@ pub(super) type Copies = OnceCell<Box<[OnceCell<Vec<u8>>]>>;
 /// The raw attributes of a request.
 pub(super) struct Inputs<'k, 'r, R> {
     pub(super) domain: &'r Domain,
-    /// One for each attribute that the rules of the request's *domain* (its group of rules) read.
+    /// One for each attribute that the rules of the request's domain read.
     /// It is `None` until the attribute has been read.
     pub(super) known: &'k [Cell<Option<Known<'r>>>],
     pub(super) copies: &'r Copies,

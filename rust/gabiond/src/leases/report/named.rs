@@ -13,12 +13,6 @@
 //! Ann's key gets two entries because her descriptors may be two items, or two descriptions of one.
 //! Only the member that has the slot knows how many items have reserved. A total's name includes
 //! its number of items, so that member finds only the total that fits.
-//!
-//! Some background: a rule with `reserve` holds an estimate while a request runs. A later call, the
-//! *release*, states the real cost. One request can be a *batch* of several *items*, whose
-//! reservations share one *slot*. The parent module puts the costs from here into a `Report` for
-//! the member that has the slot. `Amount::Exactly` replaces an estimate, and `Amount::AtLeast` is a
-//! lower bound. A rule's *price* is a formula that computes the cost from the release's attributes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
