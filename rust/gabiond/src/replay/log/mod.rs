@@ -17,7 +17,6 @@ mod source;
 mod template;
 mod time;
 mod wrapper;
-mod zstd;
 
 pub(super) use attributes::{
     Attributes, Binding, is_address, is_forwarded, last_hop, nginx_variable, unpack,

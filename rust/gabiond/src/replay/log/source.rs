@@ -13,7 +13,6 @@ use std::rc::Rc;
 use flate2::read::MultiGzDecoder;
 use gabion_support::files;
 
-use super::zstd::Zstd;
 use crate::replay::limits::LINE_BYTES;
 use crate::replay::show::printable;
 
@@ -134,7 +133,7 @@ impl Source {
             [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(input)),
             // The second is a skippable frame, with which pzstd starts.
             [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => {
-                Box::new(Zstd::new(BufReader::new(input)))
+                Box::new(zstd::Decoder::new(input).map_err(failed)?)
             }
             // xz, bzip2, zip, LZ4 and Parquet would pass for logs without a request.
             [0xfd, b'7', b'z', b'X']
@@ -166,9 +165,9 @@ impl Source {
             read = self.reader.skip_until(b'\n');
         }
         if let Err(error) = &read {
-            // Only the gzip decoder reports this kind. `Zstd` words its own errors.
             self.error = Some(match error.kind() {
-                ErrorKind::UnexpectedEof => "the gzip data is truncated".to_owned(),
+                // Only a decompressor reports this kind.
+                ErrorKind::UnexpectedEof => "the compressed data is truncated".to_owned(),
                 _ => error.to_string(),
             });
         }

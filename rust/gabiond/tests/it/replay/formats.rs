@@ -1,7 +1,8 @@
 //! `gabiond replay`: the logs of proxies and cloud services, in the wrappers of container runtimes
 //! and syslog, and in zstd.
 
-use ruzstd::encoding::{CompressionLevel, compress_to_vec};
+use std::io::Write as _;
+
 use serde_json::json;
 
 use crate::common::*;
@@ -142,7 +143,10 @@ fn a_cloud_service_s_file_may_be_in_any_order() {
 }
 
 fn zstd(lines: usize) -> Vec<u8> {
-    compress_to_vec(LINE.repeat(lines).as_bytes(), CompressionLevel::Fastest)
+    let mut encoder = zstd::Encoder::new(Vec::new(), 1).unwrap();
+    encoder.include_checksum(true).unwrap();
+    encoder.write_all(LINE.repeat(lines).as_bytes()).unwrap();
+    encoder.finish().unwrap()
 }
 
 #[test]
@@ -151,18 +155,18 @@ fn zstd_is_read_through_all_frames_and_damage_is_reported() {
     let frames = [skippable.clone(), zstd(30), skippable, zstd(70)].concat();
     let whole = printed(&frames, &[]);
     assert!(
-        whole.contains("99 of 100 requests") && !whole.contains("zstd"),
+        whole.contains("99 of 100 requests") && !whole.contains("results cover"),
         "{whole}"
     );
 
     // A block holds 128 KiB or 1,956 lines, and the first of these two is complete.
     let blocks = zstd(3_000);
     printed(&blocks[..blocks.len() - 8], &[]).assert_contains(
-        "a.log: the zstd data is truncated or damaged; the results cover its first 1,956 lines",
+        "a.log: the compressed data is truncated; the results cover its first 1,956 lines",
     );
-    let mut altered = zstd(30);
+    let mut altered = zstd(3_000);
     *altered.last_mut().unwrap() ^= 1;
-    printed(&altered, &[]).assert_contains("a.log: the zstd data has a wrong checksum");
+    printed(&altered, &[]).assert_contains("a.log: Restored data doesn't match checksum");
 }
 
 #[test]

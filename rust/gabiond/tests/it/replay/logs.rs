@@ -126,7 +126,7 @@ fn a_truncated_gzip_gives_the_results_so_far_and_says_so() {
     let cut = &two_members[..two_members.len() - 10 * LINE.len()];
     printed(cut, &[]).assert_contains_all(&[
         "89 of 90 requests",
-        "a.log: the gzip data is truncated; the results cover its first 90 lines",
+        "a.log: the compressed data is truncated; the results cover its first 90 lines",
     ]);
 }
 
