@@ -8,9 +8,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use gabion::Limiter;
-use gabion::runtime::{Throttle, generated_token};
+use gabion::runtime::generated_token;
 use gabion_driver::monotonic_ns;
 use gabion_support::files::{self, AdminToken};
+use gabion_support::throttle::Throttle;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};

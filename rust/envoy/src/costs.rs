@@ -13,13 +13,13 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use gabion::runtime::Throttle;
 use gabion_driver::monotonic_ns;
-use gabion_observe::cost;
 use gabion_observe::masking::masked_message;
+use gabion_rule::cost;
 use gabion_rule::policy::yaml::Node;
 use gabion_rule::policy::{MapReader, Problems};
 use gabion_rule::{Rule, amounts};
+use gabion_support::throttle::Throttle;
 
 use crate::ffi::HostStream;
 use crate::source::{Purpose, Source};

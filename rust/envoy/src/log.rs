@@ -50,7 +50,8 @@ pub(crate) fn start() {
     );
     std::panic::set_hook(Box::new(|panic| {
         // A panic admits its request, and so could recur with every request.
-        static THROTTLE: gabion::runtime::Throttle = gabion::runtime::Throttle::new();
+        static THROTTLE: gabion_support::throttle::Throttle =
+            gabion_support::throttle::Throttle::new();
         if THROTTLE.pass(gabion_driver::monotonic_ns()) {
             let line = format!("{panic}; please report it event=\"panic\"");
             crate::ffi::log(Level::ERROR, line.replace('\n', " ").as_bytes());

@@ -10,7 +10,8 @@
 
 use std::borrow::Cow;
 
-use gabion::http_request::{Field, Router, without_port};
+use gabion::http_request::{Field, Router};
+use gabion_rule::normal_form::without_port;
 use gabion_rule::on_off::is_off;
 use gabion_rule::policy::yaml::Node;
 use gabion_rule::policy::{MapReader, Problems};

@@ -26,10 +26,10 @@ use std::sync::Arc;
 
 use gabion::http_request::{CLIENT_CLOSED, UNSERVED_STATUS_MIN, outcome, outcome_in_trailers};
 use gabion::proxy::{Attempt, Member, Parked, Request};
-use gabion::runtime::Throttle;
 use gabion::{Admission, Families, Guard};
 use gabion_driver::monotonic_ns;
 use gabion_pipeline::stats::Cause;
+use gabion_support::throttle::Throttle;
 use tokio::sync::oneshot;
 
 use crate::background::{self, Task};

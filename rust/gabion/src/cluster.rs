@@ -272,23 +272,9 @@ impl Cluster {
         Ok((driver, replacer))
     }
 
-    /// As [`Cluster::start`], but returns only when the state file, if any, is loaded.
-    ///
-    /// # Errors
-    /// As [`Cluster::start`].
-    #[doc(hidden)]
-    pub fn start_and_load<T: Counters + Send + Sync + 'static>(
-        self,
-        table: Arc<T>,
-        specs: &TableSpecs,
-        host: Host,
-    ) -> Result<(DriverHandle, Replacer<T>), DriverError> {
-        self.take_over(table, specs, host, false)
-    }
-
-    /// As [`Cluster::start_and_load`]. With `has_predecessor`, the process that this process
-    /// replaces is still running. It has newer counts than the file, so it is first asked to save
-    /// them.
+    /// As [`Cluster::start`], but returns only when the state file, if any, is loaded. With
+    /// `has_predecessor`, the process that this process replaces is still running. It has newer
+    /// counts than the file, so it is first asked to save them.
     pub(crate) fn take_over<T: Counters + Send + Sync + 'static>(
         self,
         table: Arc<T>,

@@ -24,10 +24,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
-pub use gabion_admin::exact as report;
-pub use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling, Timeout};
+use gabion_admin::exact as report;
+use gabion_admit::exact::{Claim, Counter, Ending, Lapse, Ruling, Timeout};
 use gabion_driver::{ExactLink, monotonic_ns};
-pub use gabion_pipeline::exact::{Names, Waited, ending, endings};
+use gabion_pipeline::exact::{Names, Waited, endings};
 use gabion_pipeline::lifecycle::Ended;
 use gabion_pump::{Command, InFlight};
 use gabion_rule::{RuleIdx, RuleTable};
@@ -235,7 +235,7 @@ impl Permit {
     }
 
     /// Ends the claims whose use is known once the request has been decided, at `now_ns`. The
-    /// claims of an admitted request that last until its response stay open, for `settle_response`.
+    /// claims of an admitted request that last until its response stay open.
     pub fn settle(&mut self, names: Names<'_>, summary: &Summary<'_>, now_ns: u64) {
         for (index, how) in Vec::from_iter(endings(&self.rulings, names, summary, now_ns)) {
             self.end(index, how);
@@ -245,18 +245,6 @@ impl Permit {
     /// Whether any claim has yet to be ended.
     pub fn is_open(&self) -> bool {
         self.open.contains(&true)
-    }
-
-    /// Ends the claims that a charge for the response has used. The other claims stay open, and end
-    /// as unused when the permit is dropped.
-    pub fn settle_response(&mut self, names: Names<'_>, summary: &Summary<'_>, now_ns: u64) {
-        for index in 0..self.rulings.len() {
-            let (claim, _) = self.rulings[index];
-            match ending(claim.counter, names, summary, now_ns) {
-                Ending::Unused => {}
-                how => self.end(index, how),
-            }
-        }
     }
 }
 

@@ -13,7 +13,6 @@ use std::borrow::Cow;
 
 use gabion_rule::normal_form;
 
-pub use gabion_rule::normal_form::without_port;
 pub use needs::{Needs, descriptors};
 pub use path::normalized as normalized_path;
 #[cfg(feature = "tower")]

@@ -11,7 +11,6 @@ pub(crate) mod saved;
 
 use std::sync::{Arc, OnceLock};
 
-pub use gabion_admin::slots::{LEASE_RESULTS, Usage};
 use gabion_pipeline::lifecycle::Lifecycle;
 use gabion_rule::RuleTable;
 use gabion_table::RawMem;
@@ -103,11 +102,6 @@ impl Held {
     /// The grants that [`Held::keep`] has stored, if any.
     pub fn permit(&mut self) -> Option<&mut Permit> {
         self.0.permit.as_deref_mut()
-    }
-
-    /// Whether it has slots or reservations, and not only grants.
-    pub fn outlasts_response(&self) -> bool {
-        !self.0.life.parts().is_empty()
     }
 
     /// Whether there is nothing to release.

@@ -24,8 +24,6 @@ use gabion_observe::values::ValueCounts;
 use gabion_rule::Rule;
 use serde_json::Value;
 
-pub use crate::guard::Guard;
-
 use crate::explain::{explain, request_costing, to_protocol};
 use crate::limits::PEER_SERIES_MAX;
 use crate::member::Member;
@@ -34,7 +32,7 @@ use crate::responder::Responder;
 use crate::{metrics, snapshot};
 
 /// The admin routes of a member.
-pub fn router(member: Arc<Member>) -> Router {
+pub(crate) fn router(member: Arc<Member>) -> Router {
     Router::new()
         .route("/", any(serve))
         .route("/{*page}", any(serve))

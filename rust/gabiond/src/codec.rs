@@ -18,7 +18,7 @@ use crate::limits::{CALL_BUFFER_BYTES, CALL_YIELD_BYTES};
 
 /// Like `tonic_prost::ProstCodec`, with smaller buffers.
 #[derive(Clone, Debug)]
-pub struct SmallCodec<T, U>(PhantomData<(T, U)>);
+pub(crate) struct SmallCodec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for SmallCodec<T, U> {
     fn default() -> Self {
@@ -47,7 +47,7 @@ where
 
 /// Encodes messages with [`Encode`].
 #[derive(Clone, Debug)]
-pub struct SmallEncoder<T>(PhantomData<T>);
+pub(crate) struct SmallEncoder<T>(PhantomData<T>);
 
 impl<T: Encode> Encoder for SmallEncoder<T> {
     type Item = T;

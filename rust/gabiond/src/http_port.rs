@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use axum::serve::Listener as _;
-use gabion::runtime::Throttle;
+use gabion_support::throttle::Throttle;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 

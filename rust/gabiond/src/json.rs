@@ -23,12 +23,13 @@ use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 use crate::explain::fits_rule;
 use crate::http_port::Refusals;
 use crate::leases::lease_of;
-use crate::member::{Member, State};
+use crate::member::Member;
 use crate::net::OpenCalls;
 use crate::protocol::{Code, RateLimitRequest, RateLimitResponse, envoy_descriptors};
 use crate::responder::Limiter;
 use crate::service::Service;
 pub(crate) use connection::serve;
+use gabion_admin::instance::State;
 use gabion_pipeline::stats::Cause;
 
 const RESPONSE: &str = "envoy.service.ratelimit.v3.RateLimitResponse";
@@ -69,11 +70,6 @@ impl Endpoint {
         let address = peer.and_then(|peer| peer.address);
         self.refusals.report(cause, address, why);
     }
-}
-
-/// The routes of a member. A request body may have at most `body_bytes`.
-pub fn router(member: Arc<Member>, body_bytes: usize) -> Router {
-    routes(Endpoint::new(member), body_bytes)
 }
 
 fn routes(endpoint: Arc<Endpoint>, body_bytes: usize) -> Router {

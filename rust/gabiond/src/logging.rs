@@ -14,10 +14,10 @@ use std::io::Write as _;
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use gabion::runtime::DENIALS_TARGET;
 use gabion_observe::events;
 use gabion_observe::sampling::text::is_unprintable;
 use gabion_observe::verdict_log::{CUSTOM_FIELDS, DECISIONS_TARGET};
+use gabion_support::throttle::DENIALS_TARGET;
 use serde_json::Value;
 use tracing::callsite::Identifier;
 use tracing::field::{Field, Visit};
@@ -33,17 +33,10 @@ use crate::limits::{LOG_KINDS, LOG_MESSAGES_PER_WINDOW, LOG_WINDOW};
 
 /// Starts logging to standard error. `filter` is a level (`info`) or a tracing filter; an invalid
 /// one is returned as an error.
-pub fn start(filter: &str, format: LogFormat) -> Result<(), String> {
-    start_as(filter, format, false)
-}
-
-/// As [`start`]. With `reference_names`, JSON lines have the field names of envoyproxy/ratelimit,
+///
+/// With `reference_names`, JSON lines have the field names of envoyproxy/ratelimit,
 /// the *reference service*, which gabiond can replace.
-pub(crate) fn start_as(
-    filter: &str,
-    format: LogFormat,
-    reference_names: bool,
-) -> Result<(), String> {
+pub(crate) fn start(filter: &str, format: LogFormat, reference_names: bool) -> Result<(), String> {
     let filter = quiet(filter);
     let filter = EnvFilter::try_new(&filter).map_err(|e| format!("log filter `{filter}`: {e}"))?;
     tracing_subscriber::registry()

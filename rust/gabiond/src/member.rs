@@ -16,7 +16,7 @@ use gabion::runtime::{Applied, Options, Runtime, Setup};
 use gabion::specs::TableSpecs;
 use gabion_admin::api::commands::{CommandError, Reset};
 use gabion_admin::instance::FlagState;
-pub use gabion_admin::instance::{ReloadRecord, State};
+use gabion_admin::instance::{ReloadRecord, State};
 use gabion_driver::{DriverError, DriverSnapshot};
 use gabion_node::Reach;
 use gabion_observe::sampling::Samples;

@@ -87,11 +87,6 @@ pub fn name(unit: OverrideUnit) -> String {
 /// The placeholder domain under which all overrides of a unit are reported.
 pub const DOMAIN: &str = gabion_admin::instance::OVERRIDE_DOMAIN;
 
-/// The inverse of [`name`].
-pub fn unit_named(of: &str) -> Option<OverrideUnit> {
-    OverrideUnit::ALL.into_iter().find(|unit| name(*unit) == of)
-}
-
 /// The unit of a limit override; `None` if it is unspecified.
 pub(crate) fn unit_of(limit: &RateLimitOverride) -> Option<OverrideUnit> {
     match limit.unit() {

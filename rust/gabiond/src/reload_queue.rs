@@ -8,7 +8,7 @@ use std::sync::mpsc;
 use tokio::sync::oneshot;
 
 /// The summary of a successful reload, or the errors of a refused one.
-pub type Outcome = Result<String, String>;
+pub(crate) type Outcome = Result<String, String>;
 
 pub(crate) struct ReloadRequest {
     /// What asked for the reload, such as `SIGHUP`, for the log.

@@ -14,7 +14,7 @@ use crate::reference::{Active, Process, Reference};
 use crate::shown::Shown;
 
 /// The limiter that decides gabiond's calls.
-pub type Limiter = remote::Limiter<Responder>;
+pub(crate) type Limiter = remote::Limiter<Responder>;
 
 /// The protocol's side of one configuration. A reload replaces it together with the rules.
 #[derive(Debug)]

@@ -30,9 +30,9 @@ use crate::limits::{
 };
 
 /// The ALPN protocols of the gRPC port.
-pub const GRPC: &[&[u8]] = &[b"h2"];
+pub(crate) const GRPC: &[&[u8]] = &[b"h2"];
 /// The ALPN protocols of the admin and JSON ports.
-pub const HTTP: &[&[u8]] = &[b"http/1.1"];
+pub(crate) const HTTP: &[&[u8]] = &[b"http/1.1"];
 
 const BOTH: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
 const ONLY_13: &[&SupportedProtocolVersion] = &[&TLS13];
@@ -121,7 +121,7 @@ impl fmt::Debug for Content {
 ///
 /// # Errors
 /// [`TlsError`] names the file and what to do.
-pub fn check(tls: &Tls) -> Result<(), TlsError> {
+pub(crate) fn check(tls: &Tls) -> Result<(), TlsError> {
     build(tls, &read(tls)?, &[]).map(drop)
 }
 

@@ -28,8 +28,6 @@ pub const DESCRIPTOR_BYTES_DEFAULT: u64 = u64::MAX;
 pub const DESCRIPTOR_BYTES_MAX: u64 = 4 << 20;
 /// Largest rules file.
 pub const RULES_FILE_BYTES_MAX: u64 = gabion_rule::limits::MAX_DOCUMENT_BYTES as u64;
-/// Largest key file.
-pub const KEY_FILE_BYTES_MAX: u64 = 64 << 10;
 /// Default status of a rejected request.
 pub const REJECT_STATUS_DEFAULT: u16 = 429;
 /// Default content type of a rejection's body.

@@ -1,11 +1,10 @@
-//! Re-exports the parser of costs, and warns when a request's cost cannot be computed.
+//! Warns when a request's cost cannot be computed.
 //!
 //! A rule can compute a request's cost, its *price*, from numeric attributes, such as a count of
 //! tokens in a header. If such an attribute is missing or is not a number, the request may pay too
 //! little. The pipeline does no I/O, so its hosts call this module to log that.
 
 use gabion_driver::monotonic_ns;
-pub use gabion_rule::cost::parse;
 use gabion_rule::{RuleIdx, RuleTable};
 use gabion_support::throttle::Throttle;
 

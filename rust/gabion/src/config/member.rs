@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::values::{MILLISECOND, number, time};
 use super::{Discovery, Gossip, GossipConfig, StorageConfig};
-use crate::exact::Timeout;
+use gabion_admit::exact::Timeout;
 
 /// A member's settings, as they are written.
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -9,7 +9,8 @@ use std::time::Duration;
 use gabion_pipeline::lifecycle::{Decided, End, Estimate, Host, Lifecycle, Queued, Terms};
 use gabion_table::in_flight::Slots;
 
-use crate::exact::{Claim, Owners, Permit};
+use crate::exact::{Owners, Permit};
+use gabion_admit::exact::Claim;
 use gabion_pipeline::Batch;
 
 /// A [`Lifecycle`] whose claims go to the driver. Dropping it returns its grants to their owners.

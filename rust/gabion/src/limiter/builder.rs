@@ -15,8 +15,8 @@ use super::admission::Reservations;
 use super::inner::Inner;
 use super::settings::{Settings, Source};
 use crate::cluster::{Cluster, STANDALONE};
-use crate::exact::Timeout;
 use crate::runtime::{Error, Options};
+use gabion_admit::exact::Timeout;
 
 /// The configuration of a [`Limiter`].
 #[must_use]

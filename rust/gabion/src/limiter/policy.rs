@@ -16,8 +16,9 @@ use gabion_rule::{Denial, Mode, Overdraft, OverrideUnit, Pace, Rule, RuleIdx, Ru
 
 use super::domain::Domain;
 use crate::http_request::{Field, Needs};
-use crate::runtime::{self, Gate, Resources, Ruleset};
+use crate::runtime::{self, Resources, Ruleset};
 use gabion_pipeline::stats::{RuleCounts, RuleStats};
+use gabion_support::throttle::Gate;
 
 /// How many workers a limiter has. It is a power of two, so a thread finds its worker with a mask.
 pub(super) const WORKERS: usize = 64;

@@ -156,16 +156,6 @@ impl Member {
         Ok(Member { limiter, started })
     }
 
-    /// Switches to the configuration of `source`, as [`Limiter::reload`] does, and logs the result.
-    ///
-    /// # Errors
-    /// The configuration is invalid. The active one stays.
-    pub fn reconfigure(&self, source: Source) -> Result<(), Error> {
-        let loader = loader(source, &self.started);
-        self.0.reload(&*loader, Some(Arc::clone(&loader)))?;
-        Ok(())
-    }
-
     /// Decides a request without blocking. `value` returns an attribute by its name. A rule that
     /// matches whole descriptors applies if all its keys have a value.
     #[inline]
@@ -263,7 +253,7 @@ impl Member {
         self.0.follow(watch)
     }
 
-    /// Has the reload thread do as [`Member::reconfigure`] does, and waits for it. Even if the
+    /// Has the reload thread switch to the configuration of `source`, and waits for it. Even if the
     /// reload is refused, `source` is read again when its files change.
     ///
     /// It does nothing unless `follow` has started that thread.

@@ -17,9 +17,9 @@ use gabion_support::files;
 
 use super::policy::Rules;
 use crate::cluster::Cluster;
-use crate::exact::Timeout;
 use crate::runtime::{Error, Setup};
 use crate::specs::TableSpecs;
+use gabion_admit::exact::Timeout;
 
 /// A policy that is ready to be activated.
 pub(super) type Loaded = (Rules, Setup);

@@ -47,13 +47,6 @@ impl<P: Policy> Engine<P> {
         self.end_here(id.lease, &Report::costing(cost))
     }
 
-    /// Ends a lease at whichever member has it, and returns whether that member has confirmed it in
-    /// time. If no member has the lease, that is counted and logged. An `id` of `None` counts as
-    /// such an unknown lease.
-    pub async fn end_lease(&self, id: Option<LeaseId>, cost: Option<u64>) -> bool {
-        self.release_lease(id, Report::costing(cost), None).await == Some(true)
-    }
-
     /// Ends a lease at whichever member has it, and returns whether any member had it. Returns
     /// `None` if that is not known within `patience` or the exact timeout. The release is then
     /// still delivered. spec: slt-11

@@ -37,7 +37,6 @@ use gabion_observe::masking::masked_message;
 use gabion_observe::sampling::Samples;
 use gabion_rule::{KeyHasher, flag_name};
 use gabion_support::sync::lock;
-pub use gabion_support::throttle::{DENIALS_TARGET, Gate, LOG_WINDOW, Throttle};
 use gabion_wire::KeyRing;
 
 use crate::specs::{Retained, TableSpecs};

@@ -31,9 +31,10 @@ use super::warnings::Remedy;
 use super::{Counters, Engine, Installed, Link, Policy, Resources, Runtime, Warnings};
 use crate::cluster::{Cluster, Host, STANDALONE, key_secret};
 use crate::deferrable::deferrable;
-use crate::exact::{Timeout, holds_grants};
+use crate::exact::holds_grants;
 use crate::in_flight::SlotMemory;
 use crate::specs::TableSpecs;
+use gabion_admit::exact::Timeout;
 
 /// Why a limiter could not be built or reloaded.
 #[derive(thiserror::Error)]

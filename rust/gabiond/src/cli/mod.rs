@@ -380,7 +380,7 @@ fn serve(arguments: Serve, alias: &Alias) -> ExitCode {
     }
     // JSON logs can use envoyproxy/ratelimit's field names.
     let reference_names = origin.process.is_some_and(|process| process.json_log);
-    if let Err(error) = crate::logging::start_as(filter.unwrap_or("info"), form, reference_names) {
+    if let Err(error) = crate::logging::start(filter.unwrap_or("info"), form, reference_names) {
         print_error(&error);
         return ExitCode::from(2);
     }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use gabion::exact::Timeout;
+use gabion_admit::exact::Timeout;
 use gabion_driver::StateFile;
 use gabion_rule::attributes::Attributes;
 use gabion_rule::policy::{FlagSpec, MapReader, Problems, yaml};

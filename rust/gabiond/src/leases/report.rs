@@ -23,12 +23,12 @@ mod named;
 use std::collections::BTreeMap;
 
 use gabion::http_request::UNSERVED_STATUS_MIN;
-use gabion::runtime::Throttle;
 use gabion_driver::monotonic_ns;
 use gabion_pipeline::{Descriptor, Entry, Rules};
 use gabion_rule::in_flight::{Report, Transfer};
 use gabion_rule::price::{self, Amount, Kind};
 use gabion_rule::{RuleIdx, RuleTable};
+use gabion_support::throttle::Throttle;
 
 use super::RELEASE_KEY;
 use crate::protocol::{RateLimitDescriptor, RateLimitRequest};

@@ -7,7 +7,7 @@
 use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use gabion::runtime::Throttle;
+use gabion_support::throttle::Throttle;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Failure {

@@ -32,7 +32,7 @@ use tonic::transport::server::Connected;
 use crate::config::{self, Bind};
 use crate::limits::ACCEPT_PAUSE;
 use crate::tls::Source;
-use gabion::runtime::Throttle;
+use gabion_support::throttle::Throttle;
 
 mod authority;
 mod failures;

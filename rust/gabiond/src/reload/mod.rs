@@ -23,11 +23,11 @@ use crate::logging::RELOAD_TARGET;
 use crate::member::Member;
 use crate::reference::Process;
 use crate::reload_queue::ReloadRequest;
-pub use crate::reload_queue::{Outcome, Reloads};
+pub(crate) use crate::reload_queue::{Outcome, Reloads};
 use crate::systemd;
 
 /// Reads the configuration from the same sources as at start-up. An error lists every problem.
-pub type Load = Box<dyn Fn() -> Result<Config, String> + Send>;
+pub(crate) type Load = Box<dyn Fn() -> Result<Config, String> + Send>;
 
 /// Where a configuration comes from.
 pub struct Origin {
@@ -73,7 +73,7 @@ impl Origin {
 ///
 /// # Errors
 /// The thread cannot be spawned.
-pub fn start(member: &Arc<Member>, origin: Origin) -> std::io::Result<Reloads> {
+pub(crate) fn start(member: &Arc<Member>, origin: Origin) -> std::io::Result<Reloads> {
     let (sender, requests) = mpsc::channel();
     let reloader = Reloader {
         member: Arc::downgrade(member),

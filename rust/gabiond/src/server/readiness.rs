@@ -6,9 +6,10 @@ use std::time::Duration;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-use crate::member::{Member, State};
+use crate::member::Member;
 use crate::protocol::SERVICE_NAME;
 use crate::systemd;
+use gabion_admin::instance::State;
 
 /// The whole server, the service, and the name that envoyproxy/ratelimit uses.
 const HEALTH_NAMES: [&str; 3] = ["", SERVICE_NAME, "ratelimit"];

@@ -7,9 +7,9 @@
 
 use std::time::{Duration, Instant};
 
-use gabion::runtime::Throttle;
 use gabion_driver::monotonic_ns;
 use gabion_rule::RuleTable;
+use gabion_support::throttle::Throttle;
 
 /// Shorter waits are not reported. Such a call was more likely waiting for the member that owns an
 /// exact key than in a queue.

@@ -13,12 +13,11 @@
 
 use std::sync::Arc;
 
-use gabion::exact::report as exact;
-use gabion::in_flight::Usage;
 use gabion_admin::instance::{FlagState, Instance, RuleState, State, Summary};
 use gabion_admin::reader::Reader;
-use gabion_admin::status;
+use gabion_admin::slots::Usage;
 use gabion_admin::status::rule_statuses;
+use gabion_admin::{exact, status};
 use gabion_driver::{GossipStatus, memory_bound, unpacked};
 use gabion_lists as lookups;
 use gabion_node::ownership::ExactStatus;

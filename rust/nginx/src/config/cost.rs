@@ -5,7 +5,7 @@
 //! as `reserve=0`. This file parses the options, and refuses combinations that would read a
 //! variable before it has a value.
 
-use gabion_observe::cost;
+use gabion_rule::cost;
 use gabion_rule::{Holds, Meter, Rule, amounts};
 
 use crate::config::error::ConfError;

@@ -23,11 +23,13 @@
 use std::cell::{Cell, RefCell};
 use std::iter;
 
-use gabion::exact::{self, Claim, Ending, Lapse, Ruling, Waited};
-use gabion_observe::cost;
+use gabion::exact;
+use gabion_admit::exact::{Claim, Ending, Lapse, Ruling};
+use gabion_pipeline::exact::Waited;
 use gabion_pipeline::lifecycle::{Decided, Ended, Estimate, Host, Lifecycle, Terms};
 use gabion_pipeline::{Batch, Check};
 use gabion_rule::Counted;
+use gabion_rule::cost;
 use gabion_table::in_flight::{Slot, Slots};
 use ngx::ffi::ngx_event_t;
 

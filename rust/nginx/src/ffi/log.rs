@@ -10,9 +10,9 @@ use std::fmt::{Arguments, Write as _};
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
 
-use gabion::runtime::Throttle;
 use gabion_driver::monotonic_ns;
 use gabion_observe::events;
+use gabion_support::throttle::Throttle;
 use ngx::ffi::{
     NGX_LOG_DEBUG, NGX_LOG_EMERG, NGX_LOG_ERR, NGX_LOG_INFO, NGX_LOG_NOTICE, NGX_LOG_WARN,
     ngx_log_t, ngx_uint_t,

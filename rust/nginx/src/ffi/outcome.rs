@@ -23,7 +23,7 @@ use std::fmt::Write as _;
 
 use arrayvec::ArrayString;
 use gabion::http_request::{CLIENT_CLOSED, outcome, outcome_in_trailers};
-use gabion_observe::cost;
+use gabion_rule::cost;
 use ngx::ffi::ngx_int_t;
 
 use super::code;

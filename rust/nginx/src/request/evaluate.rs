@@ -28,12 +28,13 @@ use std::hint::cold_path;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
-use gabion_observe::cost;
+use gabion_observe::cost::report_invalid_price;
 use gabion_pipeline::bans::Ban;
 use gabion_pipeline::clients::Client;
 use gabion_pipeline::lifecycle::{self, Catalog as _};
 use gabion_pipeline::stats::{Cause, Counter};
 use gabion_pipeline::{Batch, Check, Finding, Rules, Store};
+use gabion_rule::cost;
 use gabion_rule::in_flight::Part;
 use gabion_rule::program::Program;
 use gabion_rule::queue::Tenant;
@@ -292,7 +293,7 @@ impl<R: RequestContext> Rules for Evaluator<'_, R> {
     }
 
     fn report_invalid_price(&self, rule: RuleIdx, attribute: &str) {
-        cost::report_invalid_price(self.table(), rule, attribute);
+        report_invalid_price(self.table(), rule, attribute);
     }
 }
 

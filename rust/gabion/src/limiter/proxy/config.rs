@@ -27,10 +27,10 @@ use crate::cluster::{Cluster, STANDALONE};
 use crate::config::{
     self, Discovery, ExactTimeout, Gossip, MemberConfig, RuleFiles, StartupSettings, is_of_gossip,
 };
-use crate::exact::Timeout;
 use crate::http_request::Needs;
 use crate::limiter::settings::{Loaded, Settings};
 use crate::runtime::{Counters, Error};
+use gabion_admit::exact::Timeout;
 
 const NO_RULES: &str = "there are no rules, so every request is admitted";
 

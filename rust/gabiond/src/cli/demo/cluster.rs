@@ -8,8 +8,9 @@ use gabion::KeyRing;
 use super::{Fallible, LIMIT, MEMBERS};
 use crate::cli::keygen::new_keys;
 use crate::config::{Bind, Config, Variables};
-use crate::member::{Member, State};
+use crate::member::Member;
 use crate::server::embedded::Embedded;
+use gabion_admin::instance::State;
 
 /// The longest wait for the members to reach each other.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -102,7 +102,8 @@ fn every_refused_call_is_counted_and_logged_without_its_values() {
         wait_for(reason, || member.metric(&series) == 3.0);
         member.log_line(reason).assert_contains("WARN");
         let log = member.log();
-        let windows = 1 + started.elapsed().as_secs() / gabion::runtime::LOG_WINDOW.as_secs();
+        let windows =
+            1 + started.elapsed().as_secs() / gabion_support::throttle::LOG_WINDOW.as_secs();
         assert!(log.matches(reason).count() as u64 <= windows, "{log}");
         assert!(!log.contains(SECRET), "{log}");
     }

@@ -15,7 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_observe::cost;
+use gabion_rule::cost;
 
 use super::outline::Directive;
 use super::{Definitions, flatten};

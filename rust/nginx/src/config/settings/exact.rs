@@ -15,8 +15,9 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-use gabion::exact::{Timeout, holds_grants, names};
+use gabion::exact::{holds_grants, names};
 use gabion_admin::queues::names as queue_names;
+use gabion_admit::exact::Timeout;
 use gabion_rule::RuleTable;
 use gabion_table::in_flight::SlotTable;
 

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use gabion::config::{ExactTimeout, SettingNames, overlay};
-use gabion::exact::Timeout;
+use gabion_admit::exact::Timeout;
 use gabion_discovery::kubernetes::Environment;
 use gabion_driver::StateFile;
 use gabion_observe::masking::Disclosure;

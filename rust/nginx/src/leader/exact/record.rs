@@ -18,7 +18,7 @@
 //! *settles* a reserved estimate, or a queue's timeout. The last three words are used only by
 //! `Queue`.
 
-use gabion::exact::{Claim, Ending, Hold, Lapse, Ruling};
+use gabion_admit::exact::{Claim, Ending, Hold, Lapse, Ruling};
 use gabion_admit::queue::Place;
 use gabion_admit::{Reading, Verdict};
 use gabion_rule::Key;

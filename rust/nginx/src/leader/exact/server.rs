@@ -25,9 +25,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use gabion::exact::{Claim, Ending, Lapse, Owners, Permit, Waited, acquire};
+use gabion::exact::{Owners, Permit, acquire};
+use gabion_admit::exact::{Claim, Ending, Lapse};
 use gabion_admit::queue::Queueing;
 use gabion_driver::{DriverHandle, monotonic_ns};
+use gabion_pipeline::exact::Waited;
 use gabion_pump::InFlight;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::{AbortHandle, JoinSet};

@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 
-use gabion::exact::{Claim, Ending, Lapse, Ruling};
+use gabion_admit::exact::{Claim, Ending, Lapse, Ruling};
 use gabion_admit::queue::Queueing;
 use gabion_node::ownership::PARKED_MAX;
 
@@ -250,8 +250,8 @@ impl<W> Tickets<W> {
 
 #[cfg(test)]
 mod tests {
-    use gabion::exact::Hold;
     use gabion_admit::Reading;
+    use gabion_admit::exact::Hold;
     use gabion_rule::Key;
 
     use super::*;

@@ -19,7 +19,7 @@
 
 #![cfg_attr(not(feature = "ngx-module"), allow(dead_code))] // only nginx maps that zone
 
-use gabion::exact::Waited;
+use gabion_pipeline::exact::Waited;
 use gabion_table::Mem;
 
 use super::{

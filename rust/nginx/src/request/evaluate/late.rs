@@ -9,11 +9,11 @@
 //! led the request through several upstreams, their costs are added up, as
 //! [`crate::request::reported`] describes.
 
-use gabion_observe::cost;
 use gabion_pipeline::lifecycle::{Charging, Lifecycle};
 use gabion_pipeline::stats::Counter;
 use gabion_pipeline::{Check, Finding, Rules as _};
 use gabion_rule::RuleIdx;
+use gabion_rule::cost;
 use gabion_rule::price::{self, Amount, Kind};
 
 use super::{Evaluator, RequestContext, Variable};
