@@ -66,16 +66,9 @@ pub const COMMANDS_WAITING: usize = 64;
 pub const COMMANDS_PER_TURN: usize = 64;
 /// How long a starting member waits for discovery and for peers that do not answer.
 pub const CONNECT_TIMEOUT_NS: u64 = gabion_pump::READY_WITHOUT_PEERS_NS;
-/// How long a starting member waits for its peers' counts.
-pub const CATCH_UP_TIMEOUT_NS: u64 = gabion_pump::READY_AT_LAST_NS;
 /// How long a leaving member waits at most for its counts to be acknowledged.
 pub const HAND_OVER_MAX_NS: u64 = 5_000_000_000;
 /// An offset between cluster time and the host's clock beyond this is logged.
 pub const CLOCK_OFFSET_WARN_NS: u64 = 1_000_000_000;
 /// How often a warning about a lasting condition is repeated.
 pub const WARN_EVERY_NS: u64 = 60_000_000_000;
-/// How long after a start a key reset waits for the peers' counts, which it must clear too.
-pub const RESET_CATCH_UP_NS: u64 = gabion_node::limits::WARM_CATCH_UP_NS;
-/// How long [`gabion_node::Node::is_warm`], and so a key reset after a start, waits for peers that
-/// do not answer.
-pub const RESET_CONNECT_NS: u64 = gabion_node::limits::WARM_CONNECT_NS;

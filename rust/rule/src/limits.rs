@@ -105,7 +105,3 @@ pub const MAX_SOURCE_ATTRIBUTES: usize = 4_096;
 pub const MAX_LOOKUP_VALUES: usize = 100_000;
 /// Maximum networks in a list, including those of its presets.
 pub const MAX_NETWORKS: usize = 10_000;
-/// Not enforced: a forwarded header may have any length. Kept for source compatibility.
-pub const MAX_FORWARDED_HOPS: usize = 64;
-/// Not enforced: a forwarded header may have any length. Kept for source compatibility.
-pub const MAX_FORWARDED_BYTES: usize = 4_096;

@@ -435,11 +435,6 @@ impl Rule {
         self.to_string()
     }
 
-    /// The limit in hits that [`Rule::full_limit`] gives, capped at `u32::MAX`.
-    pub fn reported_limit(&self) -> u32 {
-        u32::try_from(self.full_limit()).unwrap_or(u32::MAX)
-    }
-
     /// Writes the settings that most rules do not have.
     fn fmt_optional(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.only_if.is_empty() {

@@ -158,19 +158,6 @@ impl<M: Mem> Table<M> {
             self.mem.swap(sub.row(row as usize) + HEAD, head);
         }
     }
-
-    /// Splits a head word into its generation, state bits, 22-bit epoch and count. For a token
-    /// bucket, the epoch and the count are the high and low bits of its theoretical arrival time.
-    pub fn decode_head(&self, rule: RuleIdx, word: u64) -> Option<(u64, u64, u64, u64)> {
-        let fmt = self.sub(rule)?.format;
-        let state = fmt.state(word) as u64;
-        Some((
-            fmt.generation(word),
-            state,
-            fmt.epoch(word),
-            fmt.count(word),
-        ))
-    }
 }
 
 /// The offset of word `i` in the area of `len` words at `start`, if it lies there.

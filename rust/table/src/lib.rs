@@ -85,13 +85,6 @@ use denied::DeniedKeys;
 use gabion_rule::RuleIdx;
 use layout::{Layout, Sub};
 
-/// The rules of a table.
-#[derive(Clone, Copy, Debug)]
-pub struct TableSpec<'a> {
-    /// In the order of the configuration: a [`RuleIdx`] is an index into it.
-    pub rules: &'a [SubSpec],
-}
-
 /// The counters of several rules in one block of memory. All counts are in that memory, so several
 /// handles can share it.
 #[derive(Debug)]

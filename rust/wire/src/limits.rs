@@ -41,9 +41,6 @@ pub const KEY_BYTES: usize = 12;
 /// million keys, that is about ten keys in each. spec: wire-42
 pub const MAX_PARTITIONS_LOG2: u8 = 20;
 
-/// How many sequence numbers before the largest an ack reports. spec: wire-31
-pub const ACK_BITS: u32 = 64;
-
 /// Width of the replay window in frames, the newest included. spec: wire-70
 pub const REPLAY_WINDOW_FRAMES: u32 = 128;
 
