@@ -103,6 +103,6 @@ pub use request_index::Scan;
 pub use rule::{
     Algorithm, DescriptorPattern, Fallback, Matching, Mode, Rule, Sliding, ValuePattern,
 };
-pub use scalar::{parse_bool, parse_size_bytes, strip_bom};
+pub use scalar::{parse_bool, parse_size_bytes};
 pub use table::{RuleIdx, RuleTable};
 pub use tier::{ChargeAfter, Tier, Tiers};

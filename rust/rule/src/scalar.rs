@@ -2,11 +2,6 @@
 
 use std::fmt::Write as _;
 
-/// Removes a leading UTF-8 byte-order mark, which some editors add to text files.
-pub fn strip_bom(text: &str) -> &str {
-    text.strip_prefix('\u{feff}').unwrap_or(text)
-}
-
 /// Parses `true`, `yes`, `on` and `false`, `no`, `off`, ignoring case.
 pub fn parse_bool(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {

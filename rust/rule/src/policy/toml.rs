@@ -12,7 +12,6 @@ use super::error::PolicyError;
 use super::reader::Problems;
 use super::yaml::{Entry, Node, Pos, Value, saturate, to_index};
 use crate::limits::{MAX_DOCUMENT_BYTES, MAX_DOCUMENT_NODES};
-use crate::scalar::strip_bom;
 
 /// Maximum tokens in a document: two per node, since a value comes with at least one separator.
 const MAX_TOKENS: usize = 2 * MAX_DOCUMENT_NODES;
@@ -26,7 +25,6 @@ const BLOCK_BYTES: usize = 64;
 /// Every syntax error with its position, or a single error if the document is too large.
 // spec: attr-11
 pub fn parse(file: &str, text: &str) -> Result<Node, Vec<PolicyError>> {
-    let text = strip_bom(text);
     let problems = Problems::new(file);
     let index = LineIndex::of(text);
     if text.len() > MAX_DOCUMENT_BYTES {
@@ -68,10 +66,7 @@ pub fn parse(file: &str, text: &str) -> Result<Node, Vec<PolicyError>> {
 /// Whether the value at `pos` is a quoted string. A node does not record that, so this reads the
 /// document's `text` again. `registry` uses it to reject a number or a boolean in quotes.
 pub fn is_quoted(text: &str, pos: Pos) -> bool {
-    let line = strip_bom(text)
-        .split('\n')
-        .nth(to_index(pos.line))
-        .unwrap_or("");
+    let line = text.split('\n').nth(to_index(pos.line)).unwrap_or("");
     matches!(line.chars().nth(to_index(pos.column)), Some('"' | '\''))
 }
 

@@ -26,7 +26,6 @@ use crate::limits::{
     ALIAS_BYTES_PER_NODE, ALIAS_NODES_PER_NODE, MAX_ALIAS_BYTES, MAX_ALIAS_NODES,
     MAX_DOCUMENT_BYTES, MAX_DOCUMENT_DEPTH, MAX_DOCUMENT_NODES,
 };
-use crate::scalar::strip_bom;
 
 pub use crate::scalar::nearest;
 
@@ -217,7 +216,6 @@ pub fn parse(file: &str, text: &str) -> Result<Node, Vec<PolicyError>> {
 }
 
 fn first_document(file: &str, text: &str) -> Result<Document, Vec<PolicyError>> {
-    let text = strip_bom(text);
     let start = Pos { line: 1, column: 1 };
     if text.len() > MAX_DOCUMENT_BYTES {
         let message = format!(
