@@ -1,9 +1,8 @@
 //! The admin API, independent of any HTTP server.
 //!
-//! An *adapter* is a program that embeds the limiter, such as nginx or gabiond. It implements
-//! [`Admin`] and turns each HTTP request into a [`Request`]. It checks [`Access`], then passes a
-//! POST to [`write()`] and every other request to [`read`], which routes it to its page. The
-//! adapter sends the [`Response`] with its own server.
+//! An adapter implements [`Admin`] and turns each HTTP request into a [`Request`]. It checks
+//! [`Access`], then passes a POST to [`write()`] and every other request to [`read`], which routes
+//! it to its page. The adapter sends the [`Response`] with its own server.
 //!
 //! Some pages describe the whole cluster, although each member knows only its own requests. For
 //! those, the adapter first calls `question`, puts the result to the peers in a *survey*, and

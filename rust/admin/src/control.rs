@@ -1,11 +1,10 @@
 //! Holds the results of operators' commands in one process, where decisions read them without a
 //! lock.
 //!
-//! Two commands change how requests are decided. Resetting a limiter (a named set of counters)
-//! raises its *reset generation*, called `era` in the code. That number is hashed into every key,
-//! so all the limiter's counters start again. Setting a feature flag overrides the percentage of
-//! keys for which the flag is on. Either change arrives as an `Order`, from this member's admin API
-//! or from a peer.
+//! Two commands change how requests are decided. Resetting a limiter raises its *reset generation*.
+//! That number is hashed into every key, so all the limiter's counters start again. Setting a
+//! feature flag overrides the percentage of keys for which the flag is on. Either change arrives
+//! from this member's admin API or from a peer.
 //!
 //! The `Registry` keeps all values under a mutex, by the hash of their name, and outlives
 //! configuration reloads. Each loaded policy gets its own `Switches`: arrays of atomic words that a

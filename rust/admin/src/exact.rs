@@ -1,11 +1,7 @@
 //! Describes the rules with `pace: exact`, for the status, the metrics and explanations.
 //!
-//! Under such a rule each key has an *owner*: the one member that decides its requests. The adapter
-//! publishes the owners and each rule's state as JSON ([`json()`]). This module reads that back,
-//! and says whether a rule is exact at present and which member owns a key.
-//!
-//! A rule with a queue for its rate asks owners too, and is described alike. The *driver* is the
-//! thread that runs gossip, and so knows the owners.
+//! The adapter publishes the keys' owners and each rule's state as JSON ([`json()`]). This module
+//! reads that back, and says whether a rule is exact at present and which member owns a key.
 
 mod snapshot;
 

@@ -1,14 +1,7 @@
 //! Describes a previewed request as JSON: what each rule would do, and why.
 //!
-//! A *preview* runs a request through the decision pipeline without charging it. The module
-//! `preview` does that for the `/explain` page, and then uses this module to put the result into
-//! words. A request has one or more *descriptors*, which are lists of `key=value` entries. For each
-//! descriptor, every rule of the request's domain is listed: either as applied, with its counter
-//! and its verdict, or as skipped, with the reason.
-//!
-//! In the verdicts, a *slot* is a place under a concurrency limit. A rule that *reserves* sets an
-//! estimated cost aside until the real cost is known. A rule with *overdraft* records the hits of
-//! denied requests too. A *dry run* only reports what it would deny.
+//! For each descriptor, every rule of the request's domain is listed: either as applied, with its
+//! counter and its verdict, or as skipped, with the reason.
 
 use std::collections::HashMap;
 

@@ -1,8 +1,7 @@
 //! The read-only view of a running limiter that metrics, status and the admin API are built on.
 //!
 //! nginx, Envoy, gabiond and the library keep their rules and counters in different places. Each
-//! implements `Instance`, so that one piece of code can render the same pages for all of them. An
-//! instance is one *member* of a cluster, whose members share counts by gossip.
+//! implements `Instance`, so that one piece of code can render the same pages for all of them.
 //!
 //! Besides the configured rules, a caller can send a limit of its own with a request. Such *limit
 //! overrides* are counted together for each unit of time, such as `override:minute`. Pages treat

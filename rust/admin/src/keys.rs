@@ -1,14 +1,9 @@
 //! Connects the keys that operators read and type with the counters in the table.
 //!
-//! The table holds only a hash of each key, which is shown as its *id*. A key's text, such as
+//! The table holds only a hash of each key, which is shown as its id. A key's text, such as
 //! `user=alice`, is known only from samples, denials and commands. [`known`] gathers those texts,
 //! and [`target`] goes the other way, from a typed text to a counter. [`quota`] finds a key's
 //! limit, [`effect`] judges what a ban would do, and [`clients`] reads the bans of networks.
-//!
-//! This module selects the rules that a query names, and reads how much one key has used.
-//!
-//! A `Limit` is a rule together with its state. A rule's *limiter* is the name of its set of
-//! counters, and is the rule's own name by default.
 
 pub(crate) mod clients;
 pub(crate) mod derived;

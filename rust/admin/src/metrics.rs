@@ -1,10 +1,9 @@
 //! Prometheus metrics, collected on each scrape. The number of series is bounded.
 //!
 //! `Scrape::of` reads a limiter's state, and keeps it in closures called *sections*. Rendering runs
-//! each section on a `Page`, which writes metric families in the requested format. An *adapter*
-//! (the program that embeds the limiter) appends its own section with `Scrape::with`. Rules and
-//! peers beyond a maximum get no series of their own, and names in labels are cut to a fixed
-//! length.
+//! each section on a `Page`, which writes metric families in the requested format. An adapter
+//! appends its own section with `Scrape::with`. Rules and peers beyond a maximum get no series of
+//! their own, and names in labels are cut to a fixed length.
 
 mod events;
 mod gossip;

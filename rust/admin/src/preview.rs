@@ -4,9 +4,6 @@
 //! To serve `/explain`, it implements `Previewed` for a made-up request. The function `explain`
 //! then follows the steps of a real decision: it selects the rules, reads their counters and builds
 //! the response. It also notes why each other rule was skipped, and returns all of that as JSON.
-//!
-//! A *descriptor* is one list of `key=value` entries in the request. A `Batch` is the pipeline's
-//! working memory for one request, and a `Summary` is its decision.
 
 use std::collections::HashMap;
 

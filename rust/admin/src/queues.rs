@@ -2,8 +2,7 @@
 //! the metrics and the console.
 //!
 //! The totals of finished waits come from the shared table. The number of waiting requests comes
-//! from the report on rules with `pace: exact`. Queues use the same mechanism as those rules: each
-//! key has an *owner*, which is the one member that decides when its requests may proceed.
+//! from the report on rules with `pace: exact`.
 
 use std::collections::BTreeSet;
 

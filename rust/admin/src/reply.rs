@@ -4,15 +4,6 @@
 //! Both sides use these types, so they cannot disagree on a field's name. The client also reads
 //! members of earlier releases, so a new field must be an `Option`. An `Option<Option<T>>` keeps a
 //! field that is null apart from a field that is absent.
-//!
-//! Several replies share these terms:
-//!
-//! - A *limiter* is a named set of counters, which one or more rules use.
-//! - `reach` is `cluster` if a change is replicated, and `local` if it holds at this member only.
-//! - A *client* is an address or a network, whose ban or exemption holds under every rule.
-//! - A *lookup* is a table in the policy, such as one from API keys to plans. Its *export* lists
-//!   the usage of all its keys.
-//! - A *limit override* is a limit that the caller sends with a request.
 #![allow(missing_docs)]
 
 use std::collections::BTreeMap;

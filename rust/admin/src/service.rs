@@ -1,12 +1,9 @@
 //! The types on which every handler of the admin API is built.
 //!
-//! [`Admin`] is what an *adapter* provides, which is a program that embeds the limiter, such as
-//! nginx or gabiond. [`Request`] and [`Response`] are HTTP messages that belong to no particular
-//! server. The submodules have the table of routes, access control, the parser of query strings and
-//! the error codes.
+//! [`Admin`] is what an adapter provides. [`Request`] and [`Response`] are HTTP messages that
+//! belong to no particular server. The submodules have the table of routes, access control, the
+//! parser of query strings and the error codes.
 //!
-//! An operator can ban or exempt a *key*, which is one counter of one rule, or a *client*, which is
-//! an address or a network under all rules. A key consists of *entries*, such as `user=alice`.
 //! Several methods of `Admin` tell the handlers how an adapter's keys relate to its clients, so
 //! that they can warn of a command that would have no effect.
 

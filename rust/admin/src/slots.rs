@@ -1,9 +1,8 @@
 //! Reads the slots that requests in flight hold, for metrics and status.
 //!
-//! A request holds a *slot* from its admission to its end, either under a concurrency limit or as a
-//! reservation of its estimated cost. Slots are kept in a table of their own, apart from the
-//! counters. gabiond does not see requests end, so it gives its caller a *lease*: an id for the
-//! request's slots, which the caller releases or which expires.
+//! Slots are kept in a table of their own, apart from the counters. gabiond does not see requests
+//! end, so it gives its caller a lease: an id for the request's slots, which the caller releases or
+//! which expires.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

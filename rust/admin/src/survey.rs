@@ -1,15 +1,13 @@
-//! The adapters' side of a *survey*, in which a member asks its peers for their busiest keys.
+//! The adapters' side of a survey, in which a member asks its peers for their busiest keys.
 //!
 //! Each member samples only its own requests, so a list of the cluster's busiest keys needs the
-//! peers. The driver, which is the thread that runs gossip, sends the questions. [`reporter`] gives
-//! the driver this member's answer: the keys that each rule has had since its last reset, with
-//! encrypted texts, and none of a rule that is not replicated (spec: srv-2). In nginx only one
-//! worker runs gossip, so [`encode`] and [`decode`] carry the result to the worker that serves the
-//! page.
+//! peers. [`reporter`] gives the driver this member's answer: the keys that each rule has had since
+//! its last reset, with encrypted texts, and none of a rule that is not replicated (spec: srv-2).
+//! In nginx only one worker runs gossip, so [`encode`] and [`decode`] carry the result to the
+//! worker that serves the page.
 //!
-//! A survey can also carry an *inquiry*, to which each peer sends an encrypted *reply*. A *gap* is
-//! the reason why a peer's keys or reply are missing. `Survey::lacking` has the peers that lack a
-//! rule of this member.
+//! A survey can also carry an inquiry, to which each peer sends an encrypted *reply*. A gap is the
+//! reason why a peer's keys or reply are missing.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! The `/usage` page: what one key, or every key of a lookup, has used. It charges nothing.
 //!
-//! A lookup is a list of customers with their plans, and its page, an *export*, is meant for
+//! A lookup is a list of customers with their plans, and its page, an export, is meant for
 //! invoices. So besides its rows, each page says whether it is complete, and lists its [`gaps`] if
 //! not. [`Meters`] reads the rows from the table, for the current or the previous [`period`], such
 //! as a calendar month.
@@ -8,10 +8,6 @@
 //! Resetting a key forgives nothing in a period that has ended. Resetting a limiter changes all its
 //! keys, so the previous period is lost, and so is the start of the current one. An export of
 //! either period says so, once that period has ended.
-//!
-//! `given` is always the `name=value` entries that are known of a key. A rule with *tiers* takes
-//! each key's limit from its *plan*, which an attribute selects, and `limit_from` names an
-//! attribute whose value is the limit itself.
 // defines: use-3
 
 mod body;

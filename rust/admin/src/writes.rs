@@ -14,7 +14,7 @@
 //! - For the ban of a network, it says if the member enforces no rule.
 //! - It names a second `client_address` attribute with other inputs or proxies than the first,
 //!   since bans go only by the first.
-//! - A member notes the addresses of a *sample* of its requests for ten minutes. For a network, the
+//! - A member notes the addresses of a sample of its requests for ten minutes. For a network, the
 //!   answer warns if a sampled request had no client address, met no enforced rule (for a ban), or
 //!   had several addresses (for an exemption). Of all warnings from its sample, a member gives
 //!   only the first that applies.
@@ -31,11 +31,6 @@
 //! A member that has begun to leave answers 503. In nginx, a command that a change of leader
 //! interrupts goes to the next leader. Lifting a ban or an exemption that the member does not know
 //! emits no event.
-//!
-//! A *client* is an address or a network, whose ban holds under every rule. The ban of a *key*
-//! holds under one limiter's rules. `client` and `key` carry those commands out and word the
-//! answers. The *driver* is the thread that runs gossip, and in nginx the *leader* is the worker
-//! that has it.
 // defines: ban-22
 
 pub(crate) mod client;

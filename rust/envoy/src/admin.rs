@@ -1,8 +1,7 @@
 //! Serves the library's admin API on the address in a filter's `admin_bind`.
 //!
 //! The API itself comes from the `Limiter` that the module runs, so this file only adds a small
-//! HTTP/1 server. `members::keeper` starts the server as a task on the module's background thread,
-//! never on Envoy's workers, and replaces the task when the settings change.
+//! HTTP/1 server.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -3,9 +3,7 @@
 //! Envoy's workers must not block and have no async runtime, so the module runs one tokio runtime
 //! for the life of the process.
 //!
-//! `stream` spawns a task here for each request that is delayed or needs an answer from other
-//! cluster members, and `members::keeper` spawns the admin API's server. The owner of a task holds
-//! a `Task`, so a wait is cancelled when its request goes away.
+//! The owner of a task holds a `Task`, so a wait is cancelled when its request goes away.
 
 use std::sync::OnceLock;
 

@@ -2,11 +2,11 @@
 //!
 //! A filter's text has three parts:
 //!
-//! - The *policy* has the rules. Rules are grouped in *domains*, and each request uses one domain.
-//! - The settings of the cluster *member*, the limiter that runs the rules, cover such things as
+//! - The policy has the rules. Rules are grouped in domains, and each request uses one domain.
+//! - The settings of the cluster member, the limiter that runs the rules, cover such things as
 //!   gossip and storage.
 //! - The [`Route`] settings are defaults that each route can override. Among them are the
-//!   *bindings*, which say where in a request each attribute that the rules read is found.
+//!   bindings, which say where in a request each attribute that the rules read is found.
 //!
 //! Filters with one name share a member, so each [`Config`] has *fingerprints*, hashes of parts of
 //! its text, by which `members` tells what an update has changed. A *problem* makes Envoy reject

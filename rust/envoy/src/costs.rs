@@ -5,9 +5,8 @@
 //! and `costs` overrides them for single rules.
 //!
 //! Each key names a `Source`: a constant, or a place in the request or response, such as a header.
-//! `config` parses and checks the settings when Envoy loads them, and `stream` reads the numbers
-//! for each request. A value that is missing or not a number does not fail the request: the caller
-//! uses a default, and this module logs a throttled warning.
+//! A value that is missing or not a number does not fail the request: the caller uses a default,
+//! and this module logs a throttled warning.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! Starts cluster members for Envoy's filters, and keeps them running while filters come and go.
 //!
-//! A *member* is a running limiter, with its counters and its gossip. Envoy makes a filter for each
+//! A member is a running limiter, with its counters and its gossip. Envoy makes a filter for each
 //! listener, and makes it again at each configuration update. All filters with one `filter_name`
 //! share a member, so counts survive updates. `HOSTED` has each member with the list of its
 //! filters.
@@ -15,8 +15,8 @@
 //!   the member has reloaded.
 //!
 //! Envoy's main thread registers filters here, and starts a member for the first filter of a name.
-//! Reloads and stops, which can block, are left to the *keeper*, a thread that also runs once a
-//! second. Envoy may destroy a filter inside any call to it, so no lock is held during one.
+//! Reloads and stops, which can block, are left to the keeper. Envoy may destroy a filter inside
+//! any call to it, so no lock is held during one.
 
 mod gate;
 mod keeper;

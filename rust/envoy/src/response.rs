@@ -1,9 +1,5 @@
 //! Builds what the rate limit filter sends to a client: the rate-limit headers, or a whole denial.
 //!
-//! `stream` calls this module once the limiter (the `Member`) has decided a request. `Figures` are
-//! the numbers that the headers report, and `Families` says which styles of header are configured,
-//! such as `x-ratelimit-limit`.
-//!
 //! The headers of an admitted request are added when its response passes back through the filter. A
 //! denial is built at once, as a [`Rejection`] that the hook sends last, because Envoy may destroy
 //! the stream while it sends that.

@@ -1,9 +1,7 @@
 //! Says where in a request or its response a value is found, and reads it from Envoy.
 //!
-//! Rules count requests by *attributes*, named values such as an API key, and can charge each
-//! request a cost. A filter's configuration gives a [`Source`] for each under `bind`, `hits`,
-//! `estimate` or `cost`, such as `{header: x-api-key}`. The source is parsed once, and `stream`
-//! reads it for each request that needs it.
+//! A filter's configuration gives a [`Source`] for each value under `bind`, `hits`, `estimate` or
+//! `cost`, such as `{header: x-api-key}`.
 //!
 //! `off` is parsed as the empty constant, since an empty attribute counts as absent. The *standard*
 //! attributes, such as the path and the client's address, need no source.

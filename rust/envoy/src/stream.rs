@@ -3,8 +3,8 @@
 //!
 //! 1. `start` asks the limiter (the cluster `Member`) for a decision on the request's headers. Most
 //!    requests pass at once, and keep at most the rate-limit headers for their response.
-//! 2. `wake` continues a request that had to wait. It waits at a new filter's *gate* until the
-//!    member has that filter's rules, or is *parked* until other members answer or its turn in a
+//! 2. `wake` continues a request that had to wait. It waits at a new filter's gate until the
+//!    member has that filter's rules, or is parked until other members answer or its turn in a
 //!    queue comes, or is delayed by a rule. The wait runs on the background thread, and `wake` on
 //!    the request's worker.
 //! 3. `respond` adds the headers, and gives the status to the rules that charge by it. For a gRPC
@@ -13,11 +13,6 @@
 //!
 //! A call to Envoy can run another hook before it returns. So a [`Stream`] is only ever borrowed
 //! immutably, and keeps its state in cells.
-//!
-//! Rules are grouped in *domains*, and a request uses the domain that its route or filter names.
-//! Rules read named values of the request, called *attributes*, and a *binding* says where one is
-//! found, for example in a header. An admitted request may hold a *slot* of a concurrency limit, or
-//! a *reservation*: an estimated cost that counts against a rate until the real cost is known.
 
 use std::cell::Cell;
 use std::future::Future;

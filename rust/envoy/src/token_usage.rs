@@ -1,9 +1,8 @@
 //! Reads the token counts of an LLM response, so that rules can charge a request by its tokens.
 //!
 //! Envoy's `ai_protocol_manager` filter publishes the counts as typed metadata: a protobuf message
-//! of the type `envoy.data.ai.v3.TokenUsage`. `source` calls `read` when a `cost` or a binding
-//! names one of the `KEYS`. The structs here declare only the fields that those keys need. The
-//! counts are protobuf wrapper messages, so an absent count differs from 0.
+//! of the type `envoy.data.ai.v3.TokenUsage`. The structs here declare only the fields that those
+//! keys need. The counts are protobuf wrapper messages, so an absent count differs from 0.
 
 use prost::Message;
 

@@ -1,15 +1,9 @@
 //! Connects the library's admin API to an nginx instance.
 //!
 //! Any worker can answer a read from shared memory. A write, such as a reset or a ban, must be
-//! replicated, and only the leader (the worker that runs the gossip driver) can do that. So
-//! [`Site::write`] puts the request into the [`Mailbox`] and polls for the answer, which the
-//! leader's [`Site::executor`] produces. Without a driver, the worker applies the write itself.
-//!
-//! A *zone* is one counter table in shared memory. The *catalog* lists the zones and the rules,
-//! each `Bound` to its nginx variables and its zone. A *survey* asks the peers for their busiest
-//! keys or other state, and also goes through the mailbox. This file implements two traits of the
-//! admin API: `Store`, which applies resets and flags to the zones, and `Admin`, which describes
-//! nginx's rules.
+//! replicated, and only the leader can do that. So [`Site::write`] puts the request into the
+//! [`Mailbox`] and polls for the answer, which the leader's [`Site::executor`] produces. Without a
+//! driver, the worker applies the write itself.
 
 pub(crate) mod explain;
 pub(crate) mod key_text;

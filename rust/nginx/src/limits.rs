@@ -1,9 +1,6 @@
 //! The module's bounds and defaults, with units in their names.
 //!
 //! They are in one file so that every table, queue and wait has a bound that is easy to find.
-//! Several concern the *leader*: the one worker that holds the gossip *lease*, runs the gossip
-//! thread (the *driver*), and asks other members for *grants* of quota under exact limits. A *zone*
-//! is a piece of shared memory with counters.
 
 /// Smallest zone: the header, the statistics and one set of rows for a few rules.
 pub const ZONE_BYTES_MIN: u64 = 64 << 10;

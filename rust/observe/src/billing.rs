@@ -1,8 +1,8 @@
 //! Records who was a customer, so that a usage export can list the customers who have left.
 //!
 //! A *usage export* is the admin API's report of each customer's hits, for invoices. It finds the
-//! customers in a *lookup*: a list in the policy that maps keys, such as API keys, to values, such
-//! as plans. A rule is *billed* if it counts by those keys over a time that can be invoiced.
+//! customers in a lookup: a list in the policy that maps keys, such as API keys, to values, such as
+//! plans. A rule is *billed* if it counts by those keys over a time that can be invoiced.
 //!
 //! A counter has only a hash of its key. An export finds the counters of the present list by
 //! hashing each entry, but it cannot turn a hash into a customer who has left. So a request under a
@@ -14,7 +14,7 @@
 //! large list takes memory here.
 //!
 //! This file has `start`, which hooks the naming into a policy's rules when the policy loads. It
-//! also has the hook for a *sweep*, which looks in the counters for customers that were counted
+//! also has the hook for a sweep, which looks in the counters for customers that were counted
 //! without a name.
 //!
 //! A name is kept for a little over two periods and an hour. If a key only gets another value, the

@@ -1,6 +1,6 @@
 //! Warns when a request's cost cannot be computed.
 //!
-//! A rule can compute a request's cost, its *price*, from numeric attributes, such as a count of
+//! A rule can compute a request's cost, its price, from numeric attributes, such as a count of
 //! tokens in a header. If such an attribute is missing or is not a number, the request may pay too
 //! little. The pipeline does no I/O, so its hosts call this module to log that.
 

@@ -1,15 +1,11 @@
 //! Records that a rule has denied a request, so that operators can see who is being limited.
 //!
-//! The recorder calls `Denial::record` after the decision. The denial goes to the table
-//! of denied keys, which the admin API lists and peers replicate, and to the member's history of
-//! the last day. A rule with `ban` blocks a key for some time once it has denied it. The decision
-//! has already begun such a ban, and this file reports it as an event.
+//! The denial goes to the table of denied keys, which the admin API lists and peers replicate, and
+//! to the member's history of the last day. A rule with `ban` blocks a key for some time once it
+//! has denied it. The decision has already begun such a ban, and this file reports it as an event.
 //!
 //! Counters have only a hash of their key, so the table of denied keys also stores the key's text.
 //! It stores that encrypted, in the form that peers receive.
-//!
-//! A *dry run* is a rule that only reports what it would deny. In a `Finding`, `check` names the
-//! rule and the key, and `charge` has the counter's answer.
 
 use gabion_pipeline::bans::BanState;
 use gabion_pipeline::clients::Client;

@@ -1,5 +1,5 @@
 //! Logs the events of a member, such as thresholds, bans and reloads, and posts them to the
-//! policy's *receiver* (a webhook).
+//! policy's receiver.
 //!
 //! A request must not block, so it puts thresholds and bans into queues, which the thread
 //! `gabion-events` logs. Any other event is logged by the thread that causes it. Each event then
@@ -12,15 +12,6 @@
 //! that goes on. The master logs reloads, and relays them to a worker of the active configuration,
 //! which posts them. A worker that replaces a crashed worker forgets all marks, because the events
 //! behind them may have been lost in the crash.
-//!
-//! Terms:
-//!
-//! - A rule with `notify` has *thresholds*, such as 80% of a key's limit. A key's *level* is its
-//!   usage as a share of that limit, and a *crossing* is a request that takes it over a threshold.
-//! - A key's *mark* is the highest threshold that it has reported in its period. It prevents
-//!   repeats.
-//! - A *recheck* reads a key's level again a little after its last request. By then the hits of
-//!   peers have arrived, which may have taken it over a threshold.
 // defines: evt-9
 
 mod event;

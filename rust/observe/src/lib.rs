@@ -1,8 +1,7 @@
 //! What a member records about its traffic, for operators and for invoices.
 //!
-//! A *member* is one limiter of a cluster, such as an nginx or a gabiond. Its request path calls
-//! this crate around each decision, and its admin API reads what was recorded. A *key* is what a
-//! rule counts by, such as `user=alice`. Counters hold only its hash, so the text is kept here.
+//! A member's request path calls this crate around each decision, and its admin API reads what was
+//! recorded.
 //!
 //! The modules form layers, and each uses only the layers below it. From the bottom:
 //!

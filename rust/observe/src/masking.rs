@@ -13,8 +13,7 @@
 //!
 //! The operator's setting is a `Disclosure`: `Masked` does the above, `Shown` masks nothing, and
 //! `Hashed` replaces every value by a hash before it is stored, which leaves nothing to mask. A
-//! key's *id* is its hash in hexadecimal. A *random word* is a run of characters that looks
-//! generated, so that nobody could guess it.
+//! *random word* is a run of characters that looks generated, so that nobody could guess it.
 
 mod rules;
 

@@ -1,9 +1,7 @@
 //! Answers the inquiry of a peer: a question that another member asks on behalf of its operator.
 //!
-//! The *driver*, which runs gossip, calls [`respond`] through the adapter (the program that embeds
-//! the limiter), on a thread of its own. The `peers` module has the asking side and the types of
-//! the messages. Answering needs the handlers' view of this member, so it is filed here, above
-//! them. spec: srv-5
+//! The `peers` module has the asking side and the types of the messages. Answering needs the
+//! handlers' view of this member, so it is filed here, above them. spec: srv-5
 
 use std::collections::BTreeSet;
 

@@ -13,11 +13,6 @@
 //! at least 5 s. If more than a tenth as many lacked it before as had it, the key is optional. A
 //! warning then takes ten minutes, and a run of such requests that is 1,000 times as long as usual.
 //! A key from a lookup of networks is never reported, since clients that are not listed have none.
-//!
-//! A *lookup* is a table in the policy, such as one from API keys to plans, of which each member
-//! loads its own *copy*. The peers are asked in a *survey*, which is a round of questions over
-//! gossip. `Survey` says which peers did not answer or lack a rule, and `Replies` has the reports
-//! of those that answered.
 // defines: srv-7
 
 mod silence;

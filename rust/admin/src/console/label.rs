@@ -1,8 +1,7 @@
 //! Labels a key in the console, for a reader with the admin token.
 //!
-//! The label has a *tag*, which is a hash of the key's text, and the key's *plan*, such as `gold`,
-//! by which a rule with `tiers` selects its limit. A key's *id* is the hash of its counter, which
-//! differs from rule to rule.
+//! The label has a *tag*, which is a hash of the key's text, and the key's plan, such as `gold`, by
+//! which a rule with `tiers` selects its limit.
 
 use gabion_observe::key_id::{id, is_cut};
 use gabion_rule::RuleIdx;

@@ -2,11 +2,6 @@
 //!
 //! Keys are ranked by their hashes. Only the keys that are shown are decrypted and read, so the
 //! cost hardly grows with an attack.
-//!
-//! A `Limit` is a rule with its state, or, if its `rule` is `None`, a limit that callers send with
-//! their requests. `Listed` holds the replicated records of denials, bans and exemptions, and a
-//! `Known` is what those records and the samples tell of one key. A `Survey` has the busiest keys
-//! that the peers have reported. The `Reader` decides how much of a key's text is masked.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -5,9 +5,8 @@
 //! banned before it has been seen. If the text is an address, the answer also has the ban or
 //! exemption of its network.
 //!
-//! A `Target` is a key as an operator has written it, and a `Counter` is that key's counter under
-//! one rule (a `Limit`). A key is *listed* if it is among the busiest, denied, banned or exempt
-//! keys. Only listed keys have a known text, since the counter table holds hashes.
+//! A key is *listed* if it is among the busiest, denied, banned or exempt keys. Only listed keys
+//! have a known text, since the counter table holds hashes.
 
 use gabion_rule::network::Network;
 use gabion_table::Mem;

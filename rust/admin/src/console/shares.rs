@@ -3,8 +3,7 @@
 //! Every member holds every key's count, so this member's table describes the cluster.
 //!
 //! The console's slider uses the histogram to show how many keys a lower or higher limit would
-//! affect. A large table is only sampled, and the console scales the result by `scanned`. Under a
-//! rule with `tiers`, each key's *plan* gives it a limit of its own.
+//! affect. A large table is only sampled, and the console scales the result by `scanned`.
 
 use std::time::Instant;
 

@@ -5,7 +5,7 @@
 //! there can be thousands.
 //!
 //! Before this runs, the adapter has asked the peers for their busiest keys and their health, and
-//! `Survey` has the answers. `Reader` says how much of each key the caller may see.
+//! `Survey` has the answers.
 
 use gabion_observe::history::rule_id;
 use gabion_rule::RuleIdx;

@@ -1,9 +1,8 @@
 //! The state of the rules with `pace: exact`, as it appears in the `/snapshot` page.
 //!
-//! Under such a rule each key has an *owner*: the one member that decides its requests, and which
-//! the other members ask. Only the gossip thread knows who the owners are, and in nginx that thread
-//! may run in another process than the admin request. So the adapter publishes the state as JSON
-//! with the function `json`, and the status and the metrics parse it back into an `ExactReport`.
+//! Only the gossip thread knows who the owners are, and in nginx that thread may run in another
+//! process than the admin request. So the adapter publishes the state as JSON with the function
+//! `json`, and the status and the metrics parse it back into an `ExactReport`.
 
 use std::collections::BTreeMap;
 

@@ -5,10 +5,7 @@
 //! is banned by an operator and its key is exempt, or the other way round, the ban wins.
 //! spec: ban-17
 //!
-//! The lists of bans, `/explain` and the answers to commands use this module.
 //! [`crate::writes::client`] gives and lifts the bans and exemptions.
-//!
-//! A `Manual` is the stored record of one ban or exemption, and its `term` is its start and length.
 
 use std::cmp::Reverse;
 use std::net::IpAddr;

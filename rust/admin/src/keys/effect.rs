@@ -6,9 +6,8 @@
 //! which means that it stops no request. They also ask whether a feature flag or another rule lets
 //! the key skip the rule. spec: ban-12, ban-20
 //!
-//! `entries` are the key's `name=value` pairs. A rule with `match: request` reads them as a
-//! request's attributes, and can derive others from them. Any other rule matches them as one
-//! descriptor.
+//! A rule with `match: request` reads the key's entries as a request's attributes, and can derive
+//! others from them. Any other rule matches them as one descriptor.
 
 use gabion_observe::key_id::id_in;
 use gabion_pipeline as pipeline;

@@ -12,9 +12,8 @@
 //! In nginx, locations can give one zone several limits. A key has its recorded limit while a
 //! location has that limit, and otherwise the zone's largest.
 //!
-//! A `Known` is a listed key, with its text and its recorded limit. `OwnLimit` is the limit of one
-//! key. A window's limit is kept both in hits and in the table's *units*, which are single hits
-//! unless one of the rule's limits exceeds 32 bits.
+//! A window's limit is kept both in hits and in the table's *units*, which are single hits unless
+//! one of the rule's limits exceeds 32 bits.
 // defines: srv-8
 
 use gabion_pipeline::Entry;

@@ -1,11 +1,10 @@
 //! Finds the counters that an operator means by a limiter's name and a key.
 //!
 //! A [`Target`] is what the request names, and a [`Counter`] is the result under one rule. A
-//! *limiter* is a named set of counters and can have several rules, so one target can give several
-//! counters. The key may be typed as `name=value`, as a bare value, as a page shows it, or as a
-//! masked text such as `api_key=***#ID`. The *id* is the key's hash in hexadecimal. The table holds
-//! only hashes, so each possible reading is hashed, and a reading that has been counted is
-//! preferred.
+//! limiter can have several rules, so one target can give several counters. The key may be typed as
+//! `name=value`, as a bare value, as a page shows it, or as a masked text such as `api_key=***#ID`.
+//! The table holds only hashes, so each possible reading is hashed, and a reading that has been
+//! counted is preferred.
 //!
 //! A key that only a peer has sampled is listed with `#` and its id, unless its text alone gives
 //! that key (see [`reference()`]). Commands accept the id at any member. A value that itself ends
@@ -14,9 +13,6 @@
 //!
 //! An id is that of one rule's counter. A command about another rule needs the whole text, which
 //! [`identify`] recovers (spec: ban-15).
-//!
-//! A rule's key has *parts*, which its `descriptors` list, and an *entry* is one `name=value`.
-//! `Listed` has the keys whose texts this member knows, from samples, denials and bans.
 // defines: srv-4
 
 use gabion_observe::key_id::id_in;

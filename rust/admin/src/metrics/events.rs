@@ -1,8 +1,7 @@
 //! The metrics that show whether events reach their receiver.
 //!
-//! An *event* reports something that an operator may want to act on, such as a ban. A member logs
-//! each event, and can also post it to an HTTP receiver. Events wait in bounded buffers, so they
-//! can be dropped. A scrape copies the counts into `Totals`, and writes them to the page later.
+//! A member logs each event, and can also post it to an HTTP receiver. Events wait in bounded
+//! buffers, so they can be dropped.
 
 use std::fmt;
 

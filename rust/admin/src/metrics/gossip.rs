@@ -4,14 +4,6 @@
 //! gauges and the most useful counters, which get families of their own. [`events`] exports every
 //! other counter of the node, the pump and the driver by its name, so that a new counter needs no
 //! change here.
-//!
-//! Those are the three parts of gossip. The *node* is the protocol's state machine, the *pump*
-//! moves counts between the node and the counter table, and the *driver* is the thread that runs
-//! both and owns the socket. A *frame* is one datagram, and a *row* in it is the update of one
-//! count.
-//!
-//! The *cluster clock* is the time on which the members agree. It follows a correction gradually (a
-//! *slew*), or jumps (a *step*).
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,8 +1,7 @@
 //! The metrics that show whether a member's lookups are loaded and up to date.
 //!
-//! A *lookup* is a table in the policy, such as one from API keys to plans. Its list can come from
-//! a *source*, such as a file or a URL, of which each member keeps a copy. A missing or stale copy
-//! gives clients the wrong limits, so each such lookup has gauges to alert on.
+//! A lookup's list can come from a file or a URL, of which each member keeps a copy. A missing or
+//! stale copy gives clients the wrong limits, so each such lookup has gauges to alert on.
 
 use std::fmt;
 

@@ -3,14 +3,6 @@
 //! A policy can have thousands of rules, so only the first rules have their own series, and the
 //! rest are summed into one. [`gather`] reads every value at the time of the scrape, and the
 //! `write` functions render them later. Families of features that no rule uses are left out.
-//!
-//! Terms of the optional families:
-//!
-//! - A *slot* is what a request in flight holds under a concurrency limit. An adapter can give its
-//!   caller an id for it, called a *lease*, which the caller releases later.
-//! - A *reservation* is an estimated cost that a request holds until it is *settled*, which means
-//!   charged at its real cost or at the estimate.
-//! - A ban's *scope* identifies a rule's counters since their last reset.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,14 +1,13 @@
 //! The `/explain` page: what each rule would do with a request, without charging it.
 //!
-//! The query gives *descriptors*, which are lists of `key=value` entries. The adapter explains them
-//! as if they were a request's. But an operator often pastes a key from `/keys` instead, which may
-//! have `***` in place of a credential, end in `#` and its *id* (the key's hash), or name a derived
-//! attribute. This module corrects the adapter's answer for such keys. It withdraws the verdicts
-//! that were about the mask itself ([`mark_unknown`]), previews the counter that the text stands
-//! for ([`add_key`]), and finally masks what the reader may not see.
+//! The adapter explains the query's descriptors as if they were a request's. But an operator often
+//! pastes a key from `/keys` instead, which may have `***` in place of a credential, end in `#` and
+//! its id, or name a derived attribute. This module corrects the adapter's answer for such keys. It
+//! withdraws the verdicts that were about the mask itself ([`mark_unknown`]), previews the counter
+//! that the text stands for ([`add_key`]), and finally masks what the reader may not see.
 //!
-//! `Reader` says what the caller may see. A reader without the token learns no value that it did
-//! not send, since a lookup can give the name of a client.
+//! A reader without the token learns no value that it did not send, since a lookup can give the
+//! name of a client.
 
 use std::borrow::Cow;
 use std::collections::HashMap;

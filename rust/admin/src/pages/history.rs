@@ -1,12 +1,11 @@
 //! The `/history` page: the denials, delays and events of the last day, at all members.
 //!
-//! History is not replicated, so the page asks every peer with an *inquiry*, which must fit one
+//! History is not replicated, so the page asks every peer with an inquiry, which must fit one
 //! datagram. A member records [`Spell`]s: runs of one key's requests that a rule has treated alike.
 //! The page joins the members' spells, drops repeated events by their id, and masks the result for
 //! its reader. A search finds the keys that its text names under this member's rules, the keys that
 //! have the text as an entry or a value, the overlapping networks, and the keys that lookups derive
-//! from it (spec: his-4). Keys are sought by a hash of their text, or by their *id*, which is the
-//! counter's hash in hexadecimal.
+//! from it (spec: his-4). Keys are sought by a hash of their text, or by their id.
 //!
 //! An empty answer must not be mistaken for "nothing happened", so the page lists its gaps. It
 //! names each member that did not answer, is of an earlier release, has another counter secret,

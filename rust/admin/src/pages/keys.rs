@@ -4,7 +4,7 @@
 //! differ in the [`Listing`] that picks and orders each rule's keys. Denials and bans are
 //! replicated, so any member has them all. Each member finds its busiest keys by sampling its own
 //! requests, and does not replicate them. So before `/keys` is answered, the adapter asks the peers
-//! in a *survey*, for which [`question`] says what to ask.
+//! in a survey, for which [`question`] says what to ask.
 
 use std::cmp::Reverse;
 

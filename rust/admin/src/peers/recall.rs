@@ -1,9 +1,8 @@
 //! Searches one member's history, for its own `/history` page or for a peer's inquiry.
 //!
-//! [`Sought`] is the question and [`Recalled`] the answer. The history holds events and *spells*:
-//! runs of requests of one key that one rule has denied or delayed. The text that an operator seeks
-//! may be a credential, so peers get only its keyed hash, and compare that with the hashes of their
-//! keys, entries and values. Addresses are sent as they are, so that overlapping networks match.
+//! [`Sought`] is the question and [`Recalled`] the answer. The text that an operator seeks may be a
+//! credential, so peers get only its keyed hash, and compare that with the hashes of their keys,
+//! entries and values. Addresses are sent as they are, so that overlapping networks match.
 //! spec: his-4
 
 use std::cmp::Reverse;

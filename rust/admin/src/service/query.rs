@@ -1,12 +1,11 @@
-//! Parses query strings and the descriptors in them. A descriptor is a list of `key=value` entries.
+//! Parses query strings and the descriptors in them.
 //!
 //! Proxies log URLs, and a key can be a credential, so parameters may also come in a `Gabion-Query`
 //! header. Its parameters are appended to those of the URL. The URL then has `query=header`. That
 //! parameter is removed only if the header arrives, and is otherwise refused as unknown. So a lost
 //! header cannot widen a command or a search to all keys. The command-line client and the console
-//! send every key that way. If a member refuses the header, they fall back to the URL in two cases
-//! only: the key does not look like a credential, or the request is a command to a listener without
-//! an access log.
+//! send every key that way. If a member refuses the header, only the console falls back to the URL,
+//! and only for a key that does not look like a credential.
 // defines: ban-23
 
 use percent_encoding::percent_decode_str;

@@ -2,9 +2,6 @@
 //!
 //! Dispatch, access control, the index page and the commands all follow from this table, so they
 //! cannot disagree. The index page is joined from the rows' help texts at compile time.
-//!
-//! An *adapter* is a program that serves the API. gabiond, the Envoy module and the library share a
-//! *runtime*, which can reload its configuration. nginx has none, and reloads in its own way.
 
 use Method::{Get, Post};
 

@@ -1,19 +1,14 @@
 //! Lists the usage of every key of a lookup, and of the keys that have left it, page by page.
 //!
-//! A *lookup* is a list of customers, such as API keys with their plans, and its *export* is meant
-//! for invoices. An export reads the table. It has a row for each key of the lookup and each rule
-//! that counts by those keys alone. A key that the rule's conditions exclude has a row only if it
-//! has usage. Keys that share a counter, as an organisation's API keys do, have one row in the
-//! previous period, so that an invoice has no count twice. `used` is that of the period, and the
-//! other fields are those of the present.
+//! An export is meant for invoices, and reads the table. It has a row for each key of the lookup
+//! and each rule that counts by those keys alone. A key that the rule's conditions exclude has a
+//! row only if it has usage. Keys that share a counter, as an organisation's API keys do, have one
+//! row in the previous period, so that an invoice has no count twice. `used` is that of the period,
+//! and the other fields are those of the present.
 //!
 //! The table holds only hashes, so the export starts from names: [`customers`] gives the present
 //! and former keys (spec: use-7), and [`counters`] hashes each into its counters. [`audit`] then
 //! looks for usage that no name has led to.
-//!
-//! A `Candidate` is a rule that is prepared for the export. Its *columns* are the lookups whose
-//! values are in its key, and it is *shared* if its key lacks the customer's own key. A *stranger*
-//! is a caller who is in no list. A *gap* is a warning that the export may be incomplete.
 // defines: use-2
 
 mod audit;

@@ -1,9 +1,9 @@
 //! Says what a page of usage may lack, so that nobody invoices from incomplete counts.
 //!
 //! A *gap* is one reason for doubt, with a message for the operator. The page calls an `of_…`
-//! method of [`Gaps`] for each rule and each lookup (list of customers) that it shows, and each
-//! method adds the gaps that it finds. [`Gaps::finish`] adds those of the member and its peers. A
-//! page without gaps is complete.
+//! method of [`Gaps`] for each rule and each lookup that it shows, and each method adds the gaps
+//! that it finds. [`Gaps::finish`] adds those of the member and its peers. A page without gaps is
+//! complete.
 //!
 //! The evidence comes from the table, which records lost counts (spec: use-6), from the gossip
 //! thread's status, which lists the peers that are behind (spec: use-5), and from the history. The

@@ -1,13 +1,12 @@
 //! Control commands: resetting a limiter and setting a feature flag.
 //!
-//! A *limiter* is a named set of counters. Resetting it raises its *reset generation* (`era`), a
-//! number that is hashed into each of its keys, so all its counters start again. Setting a flag
-//! overrides the percentage of keys for which the flag is on.
+//! Resetting a limiter raises its reset generation, a number that is hashed into each of its keys,
+//! so all its counters start again. Setting a flag overrides the percentage of keys for which the
+//! flag is on.
 //!
-//! The admin API and the adapters both call a `Controller`. It checks the name against the policy,
-//! carries the command out and emits an event. If the member has a *driver*, which is the thread
-//! that runs gossip and saves the state file, the command goes through it so as to be replicated
-//! and saved. Otherwise the command is written straight to the `Store` that decisions read.
+//! It checks the name against the policy, carries the command out and emits an event. If the member
+//! has a driver, the command goes through it so as to be replicated and saved. Otherwise the
+//! command is written straight to the `Store` that decisions read.
 
 use gabion_driver::{ControlError, DriverHandle};
 use gabion_node::Reach;

@@ -3,8 +3,8 @@
 //! A [`Decree`] is the parsed command: its kind, its duration and its reason. It also words the
 //! command's event and the first part of its answer, which says how far the change reaches.
 //!
-//! A *client* is an address or a network. To *lift* a ban or an exemption is to end it early, which
-//! is stored and replicated as a ban or an exemption of length 0. A `Manual` is the stored record.
+//! To *lift* a ban or an exemption is to end it early, which is stored and replicated as a ban or
+//! an exemption of length 0.
 
 use gabion_driver::Lag;
 use gabion_node::Reach;

@@ -4,10 +4,6 @@
 //! would hit other clients or none (spec: ban-20). It then writes the ban or exemption into the
 //! table of denied keys, where decisions see it at once and the driver picks it up for the peers
 //! (spec: ban-12). Most of the code words the answer's caveats (spec: ban-22).
-//!
-//! A *limiter* is a named set of counters, and the *driver* is the thread that runs gossip. A
-//! `Decree` is the parsed command, and a *lifting* is one that ends a ban or an exemption. A
-//! *client* with a ban of its own is an address or a network.
 
 use gabion_node::Reach;
 use gabion_observe::seal::seal;

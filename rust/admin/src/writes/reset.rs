@@ -1,13 +1,8 @@
-//! The `/reset` route: clears all counters of a limiter (a named set of counters), or those of one
-//! key.
+//! The `/reset` route: clears all counters of a limiter, or those of one key.
 //!
 //! Resetting a limiter raises its reset generation. That number is hashed into every key, so all
 //! keys start afresh. Resetting one key clears its rows in the counter table, and then lifts its
-//! bans. If the member has a *driver*, which is the thread that runs gossip, the driver clears the
-//! rows, so that the peers clear theirs too.
-//!
-//! `Target` is the limiter and the key that the request names, and a `Counter` is that key under
-//! one rule.
+//! bans. If the member has a driver, that clears the rows, so that the peers clear theirs too.
 
 use gabion_admit::period::Periods;
 use gabion_observe::events::{self, Event};

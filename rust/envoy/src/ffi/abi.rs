@@ -3,8 +3,7 @@
 //!
 //! The callbacks are looked up with `dlsym` instead of being linked. An Envoy that lacks a required
 //! callback thus gets an explanation instead of the dynamic linker's error, and one build can use
-//! optional callbacks where they exist. The module's first hook calls `resolve`, and the safe
-//! wrappers in `host` and `headers` then reach the callbacks through `envoy()`.
+//! optional callbacks where they exist.
 
 use std::ffi::{CStr, c_void};
 use std::sync::OnceLock;

@@ -5,8 +5,7 @@
 //! know. Searching one list of the headers costs much less.
 //!
 //! So the first read has Envoy write pointers to all headers into a [`Room`], an uninitialized
-//! array on the stack of the *hook*, the function that Envoy has called. A request with too many
-//! headers falls back to Envoy's lookups.
+//! array on the hook's stack. A request with too many headers falls back to Envoy's lookups.
 
 use std::cell::Cell;
 use std::hint::cold_path;

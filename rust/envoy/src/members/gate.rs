@@ -1,9 +1,9 @@
 //! Holds a new filter's requests until its member has the filter's rules and its peers' counts.
 //!
-//! A *member* is the running limiter that Envoy's filters share. It does not take a new filter's
-//! rules at once, because the filter's listener may still be warming while the old listener serves.
-//! The first request shows that the new listener serves. That request marks the gate as *reached*
-//! and wakes the *keeper*, the thread that reloads the member, and the keeper then opens the gate.
+//! A member does not take a new filter's rules at once, because the filter's listener may still be
+//! warming while the old listener serves. The first request shows that the new listener serves.
+//! That request marks the gate as reached and wakes the keeper, which reloads the member and then
+//! opens the gate.
 //!
 //! A gate never closes again, and an open gate costs a request one atomic load.
 

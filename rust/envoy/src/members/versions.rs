@@ -1,8 +1,7 @@
 //! Combines the configurations of a member's filters into the one that the member runs.
 //!
-//! A *member* is the limiter that all of Envoy's filters with one name share. Each filter brings
-//! rules for some *domains* (named groups of rules), and during an update the old and the new
-//! filters exist together. The keeper thread uses this module to decide whose rules apply.
+//! Each filter brings rules for some domains, and during an update the old and the new filters
+//! exist together.
 //!
 //! A [`Version`] is one filter's parsed configuration. Filters are ordered by precedence: those
 //! that have had a request come first, and within each group the newest comes first. Each domain
@@ -16,12 +15,6 @@
 //! `frame_fingerprint` covers the *frame*, which is everything but the policy. None of them covers
 //! the contents of a `rules_file`. Those are kept current by `edits`, which reads the files of the
 //! selected versions and the standbys again at each reload.
-//!
-//! Rules read named values of a request, called *attributes*. A filter *supplies* an attribute by
-//! binding it to a source such as a header, and a policy *derives* one from other attributes, for
-//! example by a lookup. A policy can read an attribute that another filter's policy derives. A
-//! filter's *owner* is a name that the operator gives it, to keep other filters from taking its
-//! domains.
 
 mod conflicts;
 mod edits;

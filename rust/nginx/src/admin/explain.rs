@@ -3,10 +3,6 @@
 //! There is no nginx request and no location here, only the descriptors that the operator has
 //! given. They are matched against every rule of their domain, and previewed against the live
 //! counters. The library renders the result.
-//!
-//! A *descriptor* is a list of `key=value` entries. `explain` builds a `Request`, and the library
-//! calls back into it to select the rules, preview them and list the headers. `Preview` stands in
-//! for the evaluator of real requests, and reads the same zones of shared memory.
 
 use std::convert::Infallible;
 

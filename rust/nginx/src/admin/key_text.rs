@@ -5,8 +5,7 @@
 //!
 //! `encode` runs when a request's key is sampled or denied. `decode` runs when an operator names a
 //! key in an admin request, and must give the bytes that requests have, or the hash would name
-//! another counter. A `key` here is the name of one entry of a rule's key, and its *template* is
-//! the nginx text, such as `$host`, that supplies the value.
+//! another counter.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;

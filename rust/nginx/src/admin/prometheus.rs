@@ -1,9 +1,5 @@
-//! The metrics of an nginx instance: the library's, plus delays and one family of release 0.1.
-//!
-//! `gabion_status prometheus` and the admin API's metrics page call `scrape`. The library renders
-//! the metrics that all adapters share from a `Member`, which is a snapshot of this instance. This
-//! file appends the counts of delayed requests, and `gabion_rule_requests`, which release 0.1
-//! exported and which stays for compatibility.
+//! The metrics of an nginx instance: those that all adapters share, the counts of delayed requests,
+//! and `gabion_rule_requests`.
 
 use std::cmp::Ordering;
 

@@ -1,15 +1,9 @@
 //! Presents an nginx instance to the library, and arranges its status by zone for `gabion_status`.
 //!
 //! Any worker can report. Counts come straight from the zones, and the state of gossip from the
-//! JSON that the *leader*, the one worker that runs the gossip *driver*, publishes in the first
-//! zone of shared memory. A [`View`] holds a configuration and its zones. A [`Member`] adds one
-//! reading of that JSON, and implements the library's [`Instance`], on which the admin API and the
-//! metrics are built.
-//!
-//! The *catalog* has the configuration's rules and the plan of each zone. A `Bound` is one of those
-//! rules with its zone and its index there. (The field `bounds` is unrelated.) A *hidden* zone
-//! keeps the counts of rules that a reload has removed. *Exact* rules ask the member that owns a
-//! key for quota.
+//! JSON that the leader publishes in the first zone of shared memory. A [`View`] holds a
+//! configuration and its zones. A [`Member`] adds one reading of that JSON, and implements the
+//! library's [`Instance`], on which the admin API and the metrics are built.
 
 use std::sync::Arc;
 

@@ -2,12 +2,6 @@
 //!
 //! Limits usually run before nginx's access checks. One whose key comes from `auth_request_set`
 //! must run after them. The directive takes `on`, `off`, or the names of rules, domains and zones.
-//!
-//! Each *level* of the configuration (`http`, a server or a location) has an `AfterAccess`. When
-//! nginx merges the levels, `ffi::resolve` asks it about each limit, and so sorts the limits into
-//! those of the preaccess phase and those of the precontent phase. A *domain* is a named group of
-//! rules from the rules file, and a *zone* here is that of a `gabion_limit_req` or
-//! `gabion_limit_conn`.
 
 use gabion_rule::Place;
 use gabion_rule::policy::yaml::nearest;

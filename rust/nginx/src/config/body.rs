@@ -2,8 +2,6 @@
 //!
 //! The body of a rejection can include request values, which a client controls. Each variable is
 //! therefore escaped, so that its value cannot break out of a JSON string or add markup.
-//! `ffi::body` calls `parts` once when the configuration loads, and `Escape::write` for each part
-//! of each response.
 //!
 //! In JSON the escaping depends on the position. In `{"rule": "$a", "left": $b}`, `$a` is escaped
 //! as a part of a string. `$b` becomes a whole value: `5` stays a number, and `x` becomes `"x"`.

@@ -2,19 +2,11 @@
 //!
 //! `Catalog::build` runs in nginx's master while a configuration loads. It joins the rules of
 //! `gabion_limit_rule` directives with those of `gabion_rules_file`, and finds the nginx template
-//! (a text with variables) for each part of their keys. It then compiles the rules for matching,
-//! and plans each *zone*, which is a piece of shared memory with one table of counters. Workers
-//! only read the result.
+//! for each part of their keys. It then compiles the rules for matching, and plans each zone.
 //!
 //! A zone's layout does not depend on the order of its rules, and two rules never share counters by
 //! accident. The name of a zone's shared memory changes whenever its layout does, so nginx reuses
-//! only compatible memory on a reload. This module plans zones but does not access them.
-//!
-//! A rule's *descriptors* are the named parts of its key, and a *binding* gives one of them its
-//! template. A rule with `match: request` has no bindings, and reads *attributes* that all such
-//! rules share. `RuleWords` are the parsed arguments of one directive. A *member* is one instance
-//! in a cluster, and a *local* rule is not shared with other members. *Tiers* give one rule
-//! different limits for different clients.
+//! only compatible memory on a reload.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

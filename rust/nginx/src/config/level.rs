@@ -1,9 +1,6 @@
 //! The directives of `http`, `server` and `location`: which rules apply, and how a denial looks.
 //!
-//! Each such block is a *level*, and has one `Level`. `ffi::conf` calls `Level::apply` for each
-//! directive as nginx parses it, and `ffi::resolve` calls `Level::inherit` when nginx merges a
-//! block with its parent. Requests then read the result through the methods that supply the
-//! defaults.
+//! Each such block is a *level*, and has one `Level`.
 //!
 //! As in `limit_req`, a level that names rules replaces all of its parent's. Every other directive
 //! is inherited separately. Rule names are looked up only after parsing.

@@ -1,19 +1,14 @@
 //! Warnings about a configuration that nginx accepts, but that does not do what its author meant.
 //!
-//! The lints read an *outline*, which is the configuration's text parsed a second time (see
+//! The lints read an outline, which is the configuration's text parsed a second time (see
 //! [`outline`]). Each returns its warnings as text, and none changes a decision. spec: pol-25
 //!
 //! Most lints have a submodule. This file has their shared helpers, and the small lints: a
 //! forgotten `gabion_` prefix, keys that cannot be shared, bans of shared counters, and an unused
 //! rules file.
 //!
-//! `ffi::lint` and `ffi::build` run the lints while the configuration loads, and log the warnings.
 //! A *family* is `limit_req` or `limit_conn`, each of which this module mirrors under the prefix
 //! `gabion_`. In the names below, *ours* is the prefixed directive and *theirs* is nginx's own.
-//!
-//! The *catalog* has all rules, each as a `Bound`: the rule with the nginx templates of its key
-//! (its *bindings*). A rule without bindings takes its key from *attributes*, such as `path`, whose
-//! templates are the catalog's *sources*. A `local` rule is not shared with other instances.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,16 +1,10 @@
 //! The directives of the `http` and `stream` levels, which together configure the whole instance.
 //!
-//! An invalid or repeated directive is rejected with its value and a fix. The files that
-//! directives name are read here.
+//! An invalid or repeated directive is rejected with its value and a fix. The files that directives
+//! name are read here.
 //!
-//! `ffi::conf` calls `Settings::apply` for each directive as nginx parses it, and `ffi::build`
-//! calls `Settings::finish` after the last one. `catalog` then builds the rules from the result.
 //! Workers share the settings and only read them. Directives of a server or location are in
 //! `level`.
-//!
-//! A *zone* is shared memory with counters. An *attribute* is a named value of a request, which the
-//! rules of a rules file read. A *flag* turns rules on or off at runtime. A *notice* is a message
-//! for the operator that does not stop nginx from starting.
 
 mod attributes;
 mod events;

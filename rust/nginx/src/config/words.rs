@@ -3,11 +3,10 @@
 //! The result is a [`RuleConfig`], so a rule means the same as it does in YAML. Unknown words are
 //! rejected with a fix. Templates stay text, for nginx to compile later.
 //!
-//! `settings::zones` calls this file for each directive. The directive's arguments are its *words*.
-//! A *binding* is a word that gives the rule one part of its key (a *descriptor*), and the
-//! *template*, a text with nginx variables, that supplies the value. For example, in
-//! `gabion_limit_rule api $remote_addr user:$http_x_user rate=10r/s`, the two bindings have the
-//! keys `remote_addr` and `user`.
+//! The directive's arguments are its *words*. A binding is a word that gives the rule one part of
+//! its key (a descriptor), and the template, a text with nginx variables, that supplies the value.
+//! For example, in `gabion_limit_rule api $remote_addr user:$http_x_user rate=10r/s`, the two
+//! bindings have the keys `remote_addr` and `user`.
 //!
 //! A rules file can define rules too. A directive with the name of such a rule only adds nginx's
 //! side to it, such as conditions and a zone (see `RuleWords::bare`).

@@ -1,20 +1,10 @@
 //! Turns the directives that were read (the [`Draft`]) into a running configuration ([`Ready`]).
 //!
 //! This takes two steps. [`end_block`] runs at the end of `http` and of `stream`. It builds the
-//! catalog of the rules so far and compiles their templates (texts with variables), which is only
-//! possible inside the block that defines those variables. [`finish`] runs once nginx has read all
-//! blocks, since `http` and `stream` share one catalog. It checks the settings as a whole, gives
-//! each server and location its final rules, and declares the shared memory.
-//!
-//! The *catalog* holds all rules and assigns them to *zones* of shared memory. A *level* is a
-//! server or a location. The *outline* is the configuration's text parsed a second time, which the
-//! lints read. *Stock* zones are those of `gabion_limit_req` and `gabion_limit_conn`. On a reload,
-//! `previous` is the running configuration, from which some state passes to the new one.
-//!
-//! A *plan* is a catalog with an index of the rules that levels name, and a `Bound` is a rule with
-//! its templates and its zone. A rule that *reserves* holds an estimate of a request's cost until
-//! the real cost is known. An *attribute* is a named value of a request, such as `path`, that the
-//! rules of a file read. Its template is called a *source*.
+//! catalog of the rules so far and compiles their templates, which is only possible inside the
+//! block that defines those variables. [`finish`] runs once nginx has read all blocks, since `http`
+//! and `stream` share one catalog. It checks the settings as a whole, gives each server and
+//! location its final rules, and declares the shared memory.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

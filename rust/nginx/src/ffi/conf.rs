@@ -1,17 +1,11 @@
 //! The module's part of an nginx configuration, and the dispatch of its directives.
 //!
 //! [`MainConf`] exists once and is shared by `http` and `stream`. Directives fill its [`Draft`],
-//! from which `build` makes the [`Ready`] that workers use. [`LocConf`] exists for each *level*:
+//! from which `build` makes the [`Ready`] that workers use. [`LocConf`] exists for each level:
 //! `http`, a server, a location, or an `if`. `resolve` turns a level's directives into [`Limits`],
 //! whose flags are computed in advance so that a request need not inspect its rules.
 //!
-//! A *bucket* is one `gabion_limit_req`, and a *cap* is one `gabion_limit_conn`. *Stock* names
-//! these two families, which mirror nginx's own directives.
-//!
-//! A *template* is a text with nginx variables, and a `Text` is its compiled form. The *catalog*
-//! has all rules, and assigns them to *zones* of shared memory. An *attribute* is a named value of
-//! a request, such as `path`, that the rules of a file read. Under an *exact* limit, a request asks
-//! the member of the cluster that owns its key.
+//! A bucket is one `gabion_limit_req`, and a cap is one `gabion_limit_conn`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,12 +4,7 @@
 //! reading variables, clocks and addresses from an HTTP request or a stream session. The files that
 //! decide, suspend and answer a request add their methods to the same type.
 //!
-//! A context lasts for one call of a handler. A *flight* is the record of a request that waits,
-//! holds a slot or is charged after its response; the methods for it are in `flight`. A *stage* is
-//! a group of limits that is decided together.
-//!
-//! The methods of the trait are documented there. In its terms, a `Batch` is the rules and keys of
-//! one decision, and a `Host` is the evaluator, through which a flight reaches the counters.
+//! A context lasts for one call of a handler.
 
 use std::cell::Cell;
 use std::net::IpAddr;

@@ -2,8 +2,7 @@
 //!
 //! An event is nginx's structure with a handler, which the worker's event loop calls when a timer
 //! expires, when the event is posted, or when a socket is ready. The module uses events to delay
-//! and wake requests, for its periodic work, and for its socket between workers. This file wraps
-//! the C calls in safe methods.
+//! and wake requests, for its periodic work, and for its socket between workers.
 //!
 //! The calls are sound only if no event is freed while it is on one of nginx's lists. nginx takes
 //! the events of a connection off those lists when it closes the connection. The module's own

@@ -5,11 +5,6 @@
 //! worker logs its own events and posts them to the configured receiver from a thread. The master
 //! can have no thread, so it logs the events of reloads and sends them over a socket to a worker,
 //! which posts them.
-//!
-//! A `Ready` is a complete configuration, which is identified by the time of its activation. With
-//! `master_process off`, a *single process* does the work of both master and worker. The events
-//! also own the `History`, whose *timeline* feeds the console's chart, and the `names` of
-//! customers, which usage exports need because counters hold only hashes.
 
 use std::cell::{Cell, RefCell};
 use std::io;

@@ -1,24 +1,18 @@
 //! Suspends requests that must wait, and keeps what admitted requests hold. spec: exa-7, slt-6
 //!
 //! The pipeline's [`Lifecycle`] tracks a request from its decision to its end: its slots under
-//! concurrency limits, its *grants* (quota from the member that owns an exact key), and the charges
+//! concurrency limits, its grants (quota from the member that owns an exact key), and the charges
 //! that await the response. A request has one life cycle for each stage and location that decides
 //! it. An admitted one is called a [`Flight`] here.
 //!
 //! 1. [`Context::begin_flight`] finds that the request needs an owner's grant or must queue. It
-//!    *parks* the request: it sends the claims to the leader (the worker that runs gossip) under a
-//!    *ticket*, and the phase handler returns `NGX_AGAIN`.
-//! 2. The leader's answers, called *rulings*, or a timeout trigger [`resume`]. That puts the life
+//!    parks the request: it sends the claims to the leader under a ticket, and the phase handler
+//!    returns `NGX_AGAIN`.
+//! 2. The leader's answers, called rulings, or a timeout trigger [`resume`]. That puts the life
 //!    cycle into a thread-local and runs the request's phases again.
 //! 3. The handler selects the same rules, and `begin_flight` now decides by the rulings.
 //! 4. [`Context::keep_flight`] moves the life cycle into the request's pool, whose cleanup releases
 //!    everything however the request ends.
-//!
-//! A *claim* asks an owner for the quota of one counter, and a *stage* is a group of limits that is
-//! decided together. A `Batch` has the rules and keys of one decision, each pair being a *check*,
-//! and the `Host` gives a life cycle its counters. When limits may have changed, the leader
-//! *recalls* the queued requests: they wake without a ruling, select their rules again, and return
-//! to their places.
 
 use std::cell::{Cell, RefCell};
 use std::iter;

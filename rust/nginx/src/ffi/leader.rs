@@ -3,15 +3,8 @@
 //! The connection is not one of nginx's `worker_connections`, so clients cannot crowd it out, and
 //! it neither keeps a worker from exiting nor is closed while the worker drains.
 //!
-//! The *leader* is the worker that runs gossip, and so the only one that can reach the members that
-//! own exact keys. A request that needs an owner's answer, or waits in a queue, is *parked* under a
-//! number called a *ticket*, and is woken when the leader answers. This file does the socket's I/O,
-//! and [`Tickets`] holds the protocol's state. The socket is opened when there is first something
-//! to send.
-//!
-//! The master opens a Unix socket on which each leader in turn accepts the workers. The *lease* in
-//! shared memory elects that leader. To *recall* a queued request (a *waiter*) is to wake it
-//! without an answer, so that it selects its rules again after a reload or a change of a list.
+//! This file does the socket's I/O, and [`Tickets`] holds the protocol's state. The socket is
+//! opened when there is first something to send.
 
 use std::cell::RefCell;
 use std::io::{self, ErrorKind, Read as _, Write as _};

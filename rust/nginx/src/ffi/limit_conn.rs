@@ -2,10 +2,6 @@
 //!
 //! The evaluator decides. This file keeps the slots until the request ends, sets
 //! `$gabion_limit_conn_status`, and logs a rejection. It serves both `http` and `stream`.
-//!
-//! A *slot* is what one request in flight holds, and a *cap* is one directive. The handlers in
-//! `phase` and `stream` call this once for each request. A request that waits in a queue is
-//! *parked*: the handler returns `NGX_AGAIN`, and is called again after the wait.
 
 use ngx::ffi::ngx_int_t;
 

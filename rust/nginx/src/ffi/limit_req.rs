@@ -1,19 +1,9 @@
 //! Applies `gabion_limit_req` to a request, with the log lines of nginx's `limit_req`.
 //!
-//! Each directive is a token *bucket* in a zone. The usual location has a single bucket that admits
+//! Each directive is a token bucket in a zone. The usual location has a single bucket that admits
 //! the request at once, and takes a short path without rule selection. Everything else goes through
 //! [`Context::select_buckets`]. Both paths end by storing the result, adding headers, and delaying
 //! or rejecting the request.
-//!
-//! `phase` calls `Context::limit_req` in a *stage*, which is either before or after the access
-//! checks. The `Evaluator` does the arithmetic. A *sole* bucket is a location's only one, a *trial*
-//! is the stored charge of a dry run, and the *excess* is nginx's measure of the requests ahead of
-//! this one, in thousandths.
-//!
-//! A stored `Evaluation` that is *final* ends its stage, so that the target of a redirect skips
-//! `gabion_limit_req`. An *exact* zone *parks* (suspends) the request until the member that owns
-//! its key has answered. `scratch` is the worker's reusable buffers, and `shown` is a counter's
-//! figures for headers and variables.
 
 use std::hint::cold_path;
 use std::slice;

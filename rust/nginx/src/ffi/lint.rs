@@ -1,12 +1,7 @@
 //! Runs [`crate::config::lint`] on the files of the configuration that nginx is loading.
 //!
-//! nginx accepts many keys, conditions, costs, dry runs and placements of limits that cannot work
-//! as written. The module loads those too, and logs a warning with the file and line. A warning
-//! never changes a decision.
-//!
-//! The lints themselves are pure, and read an *outline*: the configuration's text parsed a second
-//! time, since nginx shows a module only its own directives. This file gives them what needs the
-//! system: the files that `include` names, and regular expressions for locations.
+//! The lints themselves are pure. This file gives them what needs the system: the files that
+//! `include` names, and regular expressions for locations.
 // defines: pol-25
 
 use std::ffi::{CStr, CString};

@@ -1,17 +1,12 @@
 //! Makes all workers switch to a lookup's new list at about the same time. spec: que-8
 //!
-//! A *lookup* reads a value for each request, such as a customer's plan, from a list in a file or
-//! at a URL. `upkeep` calls `catch_up` from a worker's timer, and before a queued request selects
-//! its rules again.
-//!
 //! Each worker loads its own copy of a list, and a list can change the limits of queued requests.
 //! If one worker applied a change before the others, its requests would overtake theirs.
 //!
 //! So a worker whose lists have changed announces their revision in shared memory. The others then
 //! load the copy that it has saved, and delay selecting their queued requests again until they
 //! have. They wait for at most half the maximum of `gabion_exact_timeout` or 1 s, whichever is
-//! less. The *leader*, which is the worker that orders the queues, keeps a request's place
-//! meanwhile, so a change of leader ends the wait too.
+//! less. The leader keeps a request's place meanwhile, so a change of leader ends the wait too.
 
 use std::cell::Cell;
 

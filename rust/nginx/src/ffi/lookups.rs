@@ -6,8 +6,8 @@
 //! new configuration, because their queued requests must follow it. The master prepares both before
 //! it forks.
 //!
-//! `Followers` are those threads. Each saves a *copy* of its list on disk where it can, and the
-//! handoff carries the entries that have no such copy. A *waiter* is a queued request.
+//! Each thread saves a copy of its list on disk where it can, and the handoff carries the entries
+//! that have no such copy.
 
 use std::sync::Mutex;
 use std::time::Instant;

@@ -1,9 +1,8 @@
 //! Copies the counts of the zones that a reload replaces. spec: slt-14
 //!
-//! A *zone* is shared memory with a table of counters. The master calls `migrate` when a
-//! configuration becomes active, before it forks the new workers. Besides the counts, a new zone
-//! gets its rules' reset generations (numbers that an operator's reset raises), flag settings and
-//! times of the last match. The code calls resets and flag changes *orders*.
+//! The master calls `migrate` when a configuration becomes active, before it forks the new workers.
+//! Besides the counts, a new zone gets its rules' reset generations (numbers that an operator's
+//! reset raises), flag settings and times of the last match.
 //!
 //! A zone gets new memory if its size or the layout of its rules changes. The master copies the
 //! counts only once nginx can no longer refuse the configuration. An earlier copy would lack the
@@ -13,9 +12,6 @@
 //! Old workers keep serving during the copy. The master then [pauses](crate::reload::pause) them,
 //! copies again the rows that they have changed meanwhile, and *retires* the old zone. From then
 //! on, they [relay](crate::reload::relay) every hit to the new workers.
-//!
-//! A zone's *plan* describes it, and has a *sub* (a `SubSpec`) for each rule in its table. A *row*
-//! is one key's entry in a table.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -14,8 +14,8 @@
 //! is decided with the slots. So is the delay of a location that a redirect leads to.
 //!
 //! In nginx, `gabion_limit_req` and nginx's own `limit_req` count as rules with `delay`, and
-//! `gabion_limit_conn` (a *cap*) as a rule with slots. nginx's `limit_req` runs between two
-//! handlers of this module, and its `limit_conn` after the queues.
+//! `gabion_limit_conn` (a cap) as a rule with slots. nginx's `limit_req` runs between two handlers
+//! of this module, and its `limit_conn` after the queues.
 //!
 //! Usually the first handler decides the rules and `gabion_limit_req`, and the second the caps.
 //! Rules keep their charge if a cap then rejects the request, as in nginx. Where that order would
@@ -27,14 +27,10 @@
 //! keeps a slot from before the access checks while it waits after them.
 //!
 //! `arrange` decides for each location, when the configuration loads, whether its rules are
-//! postponed. The handlers in `phase` and `stream` then call `queue_and_take` for such a location.
-//! A *slot* is what a request holds under a concurrency limit, a *bucket* is one
-//! `gabion_limit_req`, and a *level* is a server or a location.
+//! postponed.
 //!
-//! To *preview* a limit is to test it without charging it. A rule with `overdraft` counts denied
-//! requests too, so `Pass::Overdrafts` charges just those rules when another limit is about to
-//! reject the request. `Pass::Whole` decides all rules that are left. `neighbours` says which of
-//! nginx's own limits the configuration uses.
+//! A rule with `overdraft` counts denied requests too, so `Pass::Overdrafts` charges just those
+//! rules when another limit is about to reject the request.
 // defines: que-14
 
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 //! spec: pol-16, pol-22, slt-8, slt-13
 //!
 //! Rules with `charge` count only certain statuses, and rules with `reserve` replace an estimate
-//! with the real cost. Each such request has *life cycles* (`Flight`s) in its pool, one for each
+//! with the real cost. Each such request has life cycles (`Flight`s) in its pool, one for each
 //! location and stage that has admitted it, which remember what it still owes. The `on_` functions
 //! here are called from nginx's phases and filters, and advance those life cycles:
 //!
@@ -14,10 +14,7 @@
 //! A request is *unserved* if it failed before any upstream or other content received it.
 //!
 //! An unserved request has used nothing, so it does not pay its estimate. Otherwise its cost may be
-//! spread over several upstreams, each of which *reports* its part in headers. A flight's
-//! `reported` keeps the `Answer` of each upstream that a redirect has left behind, and `earlier`
-//! pairs those with the current upstream. The evaluator's `respond` charges by status, and its
-//! `finish` settles the reservations.
+//! spread over several upstreams, each of which *reports* its part in headers.
 
 use std::fmt::Write as _;
 

@@ -3,10 +3,6 @@
 //! Every callback of the configuration runs through [`Conf::run`], which turns errors and panics
 //! into nginx's results. The methods of [`Conf`] read the current directive, find this module's and
 //! the core module's structures for the current block, and register handlers.
-//!
-//! The module's part of the configuration is a `Draft` while nginx reads it, and `Ready` once it is
-//! complete. A *level* is a server, a location or an `if`, and nginx *merges* each with its parent
-//! at the end of the block.
 
 use std::ffi::CStr;
 

@@ -1,9 +1,9 @@
 //! The handlers of a request: before and after access checks, and when its response is known.
 //!
 //! Each location that a request is redirected to evaluates the rules that it has not met yet. As
-//! with `limit_req`, `gabion_limit_req` (a *bucket*) and `gabion_limit_conn` (a *cap*) count a
-//! request only once. A panic admits the request. Only a failure of nginx itself, to allocate a
-//! cap's state or to suspend a request, ends it with 500.
+//! with `limit_req`, `gabion_limit_req` (a bucket) and `gabion_limit_conn` (a cap) count a request
+//! only once. A panic admits the request. Only a failure of nginx itself, to allocate a cap's state
+//! or to suspend a request, ends it with 500.
 //!
 //! In the preaccess phase, the first handler applies the rules and `gabion_limit_req`, and the
 //! second `gabion_limit_conn`. nginx's own `limit_req` runs between them; [`order`] explains why.
@@ -11,14 +11,11 @@
 //! [`install`] registers only the handlers that the configuration needs.
 //!
 //! A handler returns `NGX_DECLINED` to let the request go on, `NGX_AGAIN` while it waits, or a
-//! status to reject it. The request's state records each *stage* (a group of limits) that is done.
-//! Rules are *postponed* to the second handler where they would otherwise queue a request, or give
-//! it a concurrency slot, before `limit_req` delays it.
+//! status to reject it.
 //!
-//! Some rules charge after the response. A *reservation* holds an estimate of a request's cost
-//! until then, and is not charged if the request is *unserved*, meaning that it failed before any
-//! upstream or other content received it. `content_marker` records how far a request came, and
-//! `log_handler` settles its charges.
+//! Some rules charge after the response. A reservation holds an estimate of a request's cost until
+//! then, and is not charged if the request is unserved (see `outcome`). `content_marker` records
+//! how far a request came, and `log_handler` settles its charges.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

@@ -3,16 +3,6 @@
 //! nginx calls [`init_module`] in the master for each configuration that becomes active, and
 //! [`init_process`] and [`exit_process`] in each worker. With `master_process off`, one process has
 //! both roles and outlives a reload, so `init_module` also restarts its threads.
-//!
-//! Every worker has a gossip thread, but only the *leader*, which holds a lease in shared memory,
-//! replicates the counters. A worker *drains* when it finishes its open requests and takes no new
-//! ones. `Ready` is the module's part of a loaded configuration.
-//!
-//! The *relay* is a pipe through which old workers pass their hits to the new zones of shared
-//! memory after a reload. To *collect* is to count what that pipe holds. A *lookup* is a list, such
-//! as customers' plans, that threads of each worker keep up to date. A worker holds a `Role` as a
-//! file lock, so that the others can see whether it is still running, and whether it still takes
-//! requests.
 
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::ptr;

@@ -1,12 +1,8 @@
 //! A safe handle to an HTTP request.
 //!
-//! The first half implements [`Subject`], which is what decisions need of requests and stream
-//! sessions alike. The second half reads the parts that only HTTP has, and sends responses.
-//!
-//! A `Request` is a pointer that is valid during one callback from nginx. A *parked* request is
-//! suspended while it waits in a queue or for another member. Several methods tell whether a
-//! request ever reached an upstream, which decides whether it pays the cost that was reserved for
-//! it.
+//! A `Request` is a pointer that is valid during one callback from nginx. Several methods tell
+//! whether a request ever reached an upstream, which decides whether it pays the cost that was
+//! reserved for it.
 
 use std::hint::cold_path;
 use std::{mem, ptr};

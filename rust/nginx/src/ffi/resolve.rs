@@ -6,13 +6,7 @@
 //! computes the flags that keep the request path short.
 //!
 //! A level has two sets of limits: those that run before access checks, and those that
-//! `gabion_after_access` defers. A *bucket* is a `gabion_limit_req`, and a *cap* a
-//! `gabion_limit_conn`.
-//!
-//! The *draft* is the configuration as read so far, and its *plan* has the *catalog* of all rules.
-//! A *domain* is a group of rules from the rules file, which `gabion_domain` applies together.
-//! Those rules read *attributes*, named values of a request whose nginx templates are the catalog's
-//! *sources*. A *slot* is what a request holds under a concurrency limit.
+//! `gabion_after_access` defers.
 
 use gabion_pipeline::run::Sole;
 use gabion_pipeline::stats::Counter;

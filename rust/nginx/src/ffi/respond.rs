@@ -1,17 +1,11 @@
 //! Acts on a decision: adds headers, logs it, and delays or rejects the request.
 //!
-//! `rules`, `limit_req` and `phase` call these methods once the evaluator has an `Answer`. Those
-//! that return a code give the phase handler's result: `NGX_DECLINED` lets the request go on,
+//! Those that return a code give the phase handler's result: `NGX_DECLINED` lets the request go on,
 //! `NGX_AGAIN` suspends it, and a status ends it. The methods that log serve stream sessions too,
 //! and mask any credential that nginx would append to the line.
 //!
 //! A request can be evaluated several times, in different stages and after redirects. Its headers
 //! describe the limit that denies it, or else the limit with the least quota left.
-//!
-//! `Shown` is a counter's figures: its limit, what is left, and for a denial the wait. An answer's
-//! `shown` is what variables and log lines report. `InHeaders` is the same for the response's
-//! headers, which describe only enforced rules. `Families` are the groups of headers to send, such
-//! as `X-RateLimit-*`, and a `Bound` is a rule with its templates and zone.
 
 use gabion_admit::headers::{Families, RuleText, Shown};
 use ngx::ffi::{ngx_int_t, ngx_uint_t};

@@ -1,10 +1,7 @@
 //! Applies a stage's `gabion_limit` and `gabion_domain` to a request or a session.
 //!
-//! The handlers in `phase` and `stream` call this file, and return its result to nginx. A *stage*
-//! is a group of limits that runs before or after the access checks. A *pass* says whether to
-//! decide all rules or only some, such as those that delay. *Selection* finds the rules that apply
-//! and their keys. The worker's one set of *scratch* buffers holds them, so that a decision
-//! allocates nothing on the heap.
+//! The worker's one set of scratch buffers holds the selected rules and their keys, so that a
+//! decision allocates nothing on the heap.
 //!
 //! There are three paths, from fastest to most general. A location's only rule needs no selection
 //! ([`Context::apply_sole_rule`]). Several rules that only count are selected and charged in one
@@ -13,11 +10,6 @@
 //!
 //! Each path stores an [`Evaluation`] in the request, so that the target of an internal redirect
 //! does not count the same rule again.
-//!
-//! To nginx, `DECLINED` lets the request go on, and `AGAIN` keeps it suspended. A `Scope` is the
-//! rules and flags of one pass, and its `program` is the compiled rules of `gabion_domain`. A
-//! level's *origins* say where its directives were written. They let a location's own rules
-//! *replace* those that the target of its redirect only inherits.
 
 use std::hint::cold_path;
 

@@ -1,5 +1,5 @@
-//! Declares the zones in shared memory, and creates or reopens each when nginx has mapped it.
-//! A reload can still fail then, so new zones stay empty until [`super::migration`] fills them.
+//! Declares the zones in shared memory, and creates or reopens each when nginx has mapped it. A
+//! reload can still fail then, so new zones stay empty until [`super::migration`] fills them.
 //!
 //! [`add_zones`] runs at the end of the configuration, and nginx then calls [`init`] for each zone
 //! in the same order. On a reload, nginx reuses the memory of a zone with the same name and size.
@@ -8,10 +8,6 @@
 //! A zone of counters also stores the member's *identity* (`Kept`): its node id, its clock offset,
 //! and the *counter secret* under which keys are hashed. New zones take these from the previous
 //! configuration, so that peers see the same member after a reload.
-//!
-//! `Ready` is the module's part of a configuration. A zone's *plan* has a *sub* (a `SubSpec`) for
-//! each rule. A zone of counters starts with a *head*, which has a header, statistics and the
-//! gossip status, and its table of counters takes the rest. A *word* is 8 bytes.
 
 use std::ffi::c_void;
 use std::ptr::{self, NonNull};

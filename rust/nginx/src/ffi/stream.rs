@@ -3,17 +3,11 @@
 //! nginx may lack the stream module, or load it later. Its functions are therefore looked up when
 //! they are needed, so that this library links to none of them.
 //!
-//! The file has three parts: the module's tables, the functions that are looked up, and the
-//! handlers. A session implements [`Subject`], so it shares the code that decides HTTP requests. A
-//! rejected session is closed with status 503.
+//! A session implements [`Subject`], so it shares the code that decides HTTP requests. A rejected
+//! session is closed with status 503.
 //!
-//! A session that waits in a queue, or for another member, is *parked*: its read handler is
-//! replaced until the wait ends. A *cap* is one `gabion_limit_conn`.
-//!
-//! `DECLINED` lets a session go on. A *pass* says which rules are decided: `BeforeDelays` only
-//! rejects a session that would be denied anyway, and `Whole` decides the rest. Rules are
-//! *postponed* where they would otherwise charge a session before it queues for a cap, or queue it
-//! before a cap rejects it.
+//! A session that waits in a queue, or for another member, is parked: its read handler is replaced
+//! until the wait ends.
 
 use std::ffi::{CStr, c_void};
 use std::marker::PhantomData;

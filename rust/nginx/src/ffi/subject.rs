@@ -1,11 +1,6 @@
 //! The [`Subject`] trait, which lets one implementation decide both HTTP requests and stream
 //! sessions. The defaults of its methods are those of a session, which has no redirects, headers or
 //! error pages.
-//!
-//! `request` implements the trait for HTTP, and `stream` for TCP and UDP. Its methods do three
-//! jobs. They read the configuration and the variables. They suspend (*park*) and wake a subject
-//! that waits in a queue or for another member. And they tell how far the subject came before it
-//! failed, which decides whether it pays a reserved cost.
 
 use std::net::IpAddr;
 

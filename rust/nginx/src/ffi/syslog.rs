@@ -1,8 +1,5 @@
 //! Sends a thread's lines to an `error_log syslog:`.
 //!
-//! The gossip thread and the library's other threads log through `ffi::log`, which calls `send` for
-//! each error log that goes to syslog.
-//!
 //! Those threads cannot use nginx's own writer, which keeps its state in the peer without a lock,
 //! and drops any line that comes while it sends another.
 //!

@@ -1,13 +1,11 @@
 //! Feeds the admin console's chart from nginx's counters.
 //!
-//! The *timeline* is shared memory that records how the numbers of allowed and denied requests grow
-//! over time. This file gives it a function that reads those numbers from the *zones*, which are
-//! the counter tables. The gossip thread calls that function, or else a thread in each worker that
-//! sleeps while nginx is idle.
+//! This file gives it a function that reads those numbers from the zones, which are the counter
+//! tables. The gossip thread calls that function, or else a thread in each worker that sleeps while
+//! nginx is idle.
 //!
-//! A `Ready` is a complete configuration, and its `Sink` gives access to its zones outside a
-//! request. Old and new workers overlap during a reload, so each configuration has a number, and
-//! the timeline reads only the workers of the latest.
+//! Old and new workers overlap during a reload, so each configuration has a number, and the
+//! timeline reads only the workers of the latest.
 
 use gabion_observe::events::Events;
 use gabion_observe::history::History;

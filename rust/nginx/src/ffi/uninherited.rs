@@ -2,10 +2,8 @@
 //! answer during a flood.
 //!
 //! A limit on a server would otherwise lock out the operator and the metrics scraper just when they
-//! are needed. Such a location still applies the limits that it names itself. `resolve` calls
-//! `Uninherited::of` when nginx merges a *level* (a server, a location or an `if`), and removes
-//! those directives from the level's limits only. The inherited directives stay, so nested
-//! locations still get them.
+//! are needed. Such a location still applies the limits that it names itself. The inherited
+//! directives stay, so nested locations still get them.
 //!
 //! A level that checks a password keeps all its limits. The site's passwords could otherwise be
 //! guessed there without end.

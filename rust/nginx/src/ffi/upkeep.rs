@@ -4,21 +4,15 @@
 //! - It releases the slots of workers that have crashed.
 //! - It counts the hits that older workers have [relayed](crate::reload::relay) since a reload, or
 //!   sends its own backlog of such hits.
-//! - It has its queued requests (*waiters*) follow changes. A worker notices a reload, or a change
+//! - It has its queued requests (waiters) follow changes. A worker notices a reload, or a change
 //!   of its own copy of a lookup, on the timer or when it queues a request. It then asks the leader
-//!   to *recall* the waiters of all workers, which selects their rules again.
+//!   to recall the waiters of all workers, which selects their rules again.
 //!
 //! A *generation* numbers the configurations that the master has published to older workers. A
 //! worker whose generation is not the latest has been replaced by a reload.
 //!
-//! A *slot* is what a request holds under a concurrency limit or a reservation. A *lookup* is a
-//! list, such as customers' plans, of which each worker loads its own copy. The *leader* is the
-//! worker that runs gossip and orders the queues.
-//!
 //! After a reload, new workers *hand back* their lookups' entries to the old ones, whose waiters
 //! need them for the new limits. A generation is *starting* until one of its workers has done so.
-//! *Orders* are an operator's commands: resets of counters, and changes of runtime flags. `Ready`
-//! is the module's part of a configuration.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;

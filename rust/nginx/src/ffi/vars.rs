@@ -4,13 +4,7 @@
 //! not cached, since a redirect can add a decision. `$gabion_attr_NAME` evaluates an attribute of
 //! the policy.
 //!
-//! All variables have one getter, `get`, which nginx calls whenever a log format or a directive
-//! reads one of them. The getter dispatches on the variable's name, to which the variable's `data`
-//! points. `stream` registers the same names with a getter of its own, and shares `shared_value`.
-//!
-//! An *attribute* is a named value of a request that rules read, such as `plan`. It is *derived*
-//! from other attributes, or has an nginx template as its *source*. A request is decided in
-//! *stages*, and the variables show the most severe result among them.
+//! A request is decided in *stages*, and the variables show the most severe result among them.
 
 use arrayvec::ArrayString;
 use ngx::ffi::{

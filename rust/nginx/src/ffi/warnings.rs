@@ -4,9 +4,8 @@
 //! that names the rule and a remedy. Every cause has its own throttle, so a frequent one does not
 //! hide a rare one.
 //!
-//! The evaluator reports a `Warning`, and `context` calls the matching method here. The causes can
-//! recur on every request, so a throttle lets a line through only now and then, with the number of
-//! lines that it has suppressed.
+//! The causes can recur on every request, so a throttle lets a line through only now and then, with
+//! the number of lines that it has suppressed.
 
 use std::fmt::Arguments;
 

@@ -1,9 +1,9 @@
 //! Decides when a worker that drains (takes no new requests) gives up gossip.
 //!
-//! The leader, which is the worker that runs gossip, resigns only to a worker that takes requests.
-//! After a reload the new workers do. In a stop or a binary upgrade there are none, so the leader
-//! stays until all other workers have exited, and replicates their last hits. In an upgrade it
-//! moves to a temporary port, which frees the configured one for the new master.
+//! The leader resigns only to a worker that takes requests. After a reload the new workers do. In a
+//! stop or a binary upgrade there are none, so the leader stays until all other workers have
+//! exited, and replicates their last hits. In an upgrade it moves to a temporary port, which frees
+//! the configured one for the new master.
 //!
 //! In a fast stop, the leader waits only until the other workers have charged the requests that the
 //! stop cuts off (`ffi::unsettled`).
@@ -18,7 +18,7 @@
 //! - [`crate::memory::slots`] keeps the memory for slots.
 //!
 //! Each worker announces its *roles* to the others: it is `Serving` while it takes requests, and
-//! `Running` until it exits. The leader is the holder of a *lease* in shared memory.
+//! `Running` until it exits.
 // defines: slt-14
 
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,19 +1,15 @@
 //! Lets every worker use exact limits and queues, although only one runs the gossip driver.
 //!
-//! Under `pace: exact`, one member of the cluster owns each key, and a request needs a *grant* of
-//! quota from that owner. A worker sends the request's *claims* (one for each counter that it
-//! needs) over a Unix socket to the *leader*, the worker that holds the gossip lease and runs the
-//! driver. It gets back a *ruling* for each claim, which is a grant, a denial, or word that the
-//! owner did not answer. [`tickets`] is the worker's side, [`server`] the leader's, and `record`
-//! the format.
+//! A worker sends the request's claims over a Unix socket to the leader, and gets back a ruling for
+//! each claim. [`tickets`] is the worker's side, [`server`] the leader's, and `record` the format.
 //!
 //! The master opens the listening socket and all workers inherit it, so connections wait in its
 //! queue while the lease changes hands. A closed connection returns the worker's grants.
 //!
 //! # Recalls
 //!
-//! A *waiter* is a request in a queue, and a *line* is the queue of one key. A waiter's limit can
-//! change while it waits. So every member *recalls* its waiters after a reload, a flag change, a
+//! A waiter is a request in a queue, and a line is the queue of one key. A waiter's limit can
+//! change while it waits. So every member recalls its waiters after a reload, a flag change, a
 //! reset, a manual ban or exemption, and a change of a lookup. They are selected again, and rejoin
 //! with their first arrival time. To keep their order, no line asks for a grant until all waiters
 //! are back, or the exact timeout's maximum has passed. Meanwhile each line keeps its *mark*, which

@@ -1,19 +1,14 @@
 //! The gossip thread of a worker. One worker at a time, the leader, runs the driver.
 //!
-//! All workers count in shared memory (the *zones*), but the nginx instance must appear to its
-//! cluster as one member. The *driver* is the library's thread that exchanges those counts with
-//! peers, saves the state file and asks the owners of exact keys. The *lease* is a word of shared
-//! memory that elects the worker to run it. Each new driver has a higher *session* number, by which
+//! All workers count in shared memory (the zones), but the nginx instance must appear to its
+//! cluster as one member. The driver exchanges those counts with peers, and a lease in shared
+//! memory elects the worker that runs it. Each new driver has a higher session number, by which
 //! peers tell it from the last one.
 //!
 //! Each worker's thread polls the instance's lease. The holder starts the driver and publishes its
 //! status in the first zone. It stops the driver if it loses the lease, and releases the lease once
 //! a worker that shuts down has a successor. Requests never wait for this thread, and are decided
 //! on local counts if gossip fails. This module does not call nginx.
-//!
-//! A member is *caught up*, or ready, once a driver has received its peers' counts. A zone is
-//! *retired* once a reload has replaced its memory. A *fence* stops a driver from reading the zones
-//! when another worker has taken the lease, so that no hit is announced twice.
 
 mod ending;
 mod fence;

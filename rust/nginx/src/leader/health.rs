@@ -1,9 +1,8 @@
 //! Tells the driver's health monitor about this instance, and chooses the log level of its
 //! warnings.
 //!
-//! The *driver* is the library's gossip thread. Its monitor reports lasting problems, such as
-//! unreachable peers, with a remedy that names a setting. `gossip` passes it `hosting`, so that the
-//! remedies name nginx's directives. `ffi::log` calls `is_routine` for each warning of the library.
+//! That monitor reports lasting problems, such as unreachable peers, with a remedy that names a
+//! setting.
 //!
 //! nginx logs only errors by default. So a warning of the driver is logged as an error, unless it
 //! also occurs in a healthy cluster.

@@ -1,9 +1,6 @@
 //! Carries admin writes and surveys to the worker that runs the driver, and its responses back.
 //!
-//! An admin request can arrive at any nginx worker, but only one worker runs the *driver*, the
-//! gossip thread that reaches the cluster. A *write* is a command such as a reset, and a *survey*
-//! is a question to all peers. The asking worker calls `send` and then polls `collect`. The
-//! driver's worker polls `receive`, and then calls `answer`.
+//! An admin request can arrive at any nginx worker, but only the leader reaches the cluster.
 //!
 //! A tray's state is one word: a deadline and a phase. A tray is free again after its deadline, so
 //! a worker that dies blocks nobody.

@@ -1,13 +1,11 @@
 //! Connects the driver's state file to the zones. Its status lives in the first zone's header.
 //!
-//! The *driver* is the library's gossip thread, which one nginx worker at a time (the *leader*)
-//! runs. It saves the counts to a file and loads them when it starts, so that they survive a
-//! restart. `gossip` calls `persistence` for each new driver. The status of loading and saving is
-//! in shared memory, so that every worker can wait for the load and report the last save.
+//! The status of loading and saving is in shared memory, so that every worker can wait for the load
+//! and report the last save.
 //!
-//! The driver restarts with every reload, and would forget its peers' counts. So if the state
-//! file is off or cannot be saved, the same format is written to an anonymous file in memory, which
-//! the next driver reads.
+//! The driver restarts with every reload, and would forget its peers' counts. So if the state file
+//! is off or cannot be saved, the same format is written to an anonymous file in memory, which the
+//! next driver reads.
 
 use std::sync::{Arc, OnceLock};
 

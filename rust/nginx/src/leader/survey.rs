@@ -1,15 +1,13 @@
 //! Lets any worker ask the peers for their busiest keys, through the worker that runs the driver.
 //!
-//! The admin API shows the busiest keys of the whole cluster, but only one worker (the *leader*)
-//! runs the gossip thread (the *driver*) that can reach peers. A `Site` is one worker's view of the
-//! configuration and its shared memory.
+//! The admin API shows the busiest keys of the whole cluster, but only the leader can reach peers.
 //!
-//! Such a round of questions is a *survey*. The asking worker puts the question into the
-//! [`Mailbox`] and waits on a background thread. The leader's driver asks the peers, and also
-//! answers their surveys through the callbacks that are set here.
+//! The asking worker puts the question into the [`Mailbox`] and waits on a background thread. The
+//! leader's driver asks the peers, and also answers their surveys through the callbacks that are
+//! set here.
 //!
 //! A peer can ask for two things. The *question* is for the busiest keys, and `report_to` answers
-//! it. The *inquiry* is an encoded request for other data of an admin page, and `respond_through`
+//! it. The inquiry is an encoded request for other data of an admin page, and `respond_through`
 //! answers it. A `local` rule counts on this instance alone, so both leave it out.
 
 use std::sync::Arc;

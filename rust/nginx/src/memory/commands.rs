@@ -1,19 +1,15 @@
-//! Stores control commands (resets and flag changes, called orders in the API) in the zones.
+//! Stores control commands (resets and flag changes) in the zones.
 //!
 //! An operator sends a command to one member, and gossip spreads it. Requests in every worker must
 //! see it without a lock, so it is written next to each rule that it concerns, in the zones of
-//! shared memory. The gossip thread (the *driver*) calls `apply` for each command, and a reload
-//! copies the settings to new zones with `Saved`.
+//! shared memory.
 //!
-//! A reset raises the reset generation (the *era*) of a *limiter*, which is a rule's named set of
-//! counters. The era is hashed into every key, so the old counts are no longer found. A *flag*
-//! switches rules on or off at runtime, and its setting is a *share*: on, off or a percentage. A
-//! rule can use two flags, and each has its own *slot* in the zone.
-//!
-//! A *total* is a named word in the shared memory of denied keys, which reloads keep.
+//! A reset raises a limiter's reset generation. That number is hashed into every key, so the old
+//! counts are no longer found.
 //!
 //! The driver cannot reach a zone that a reload has replaced, in which old workers still select
-//! their queued requests. So it also leaves each command in a total. spec: que-8
+//! their queued requests. So it also leaves each command in the shared memory of denied keys, which
+//! reloads keep. spec: que-8
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

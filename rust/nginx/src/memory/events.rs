@@ -1,9 +1,7 @@
 //! Holds this instance's events: notifications about bans, thresholds and reloads, and their
 //! history. The master opens them once (see `ffi::events`), and every worker inherits them.
 //!
-//! The library's `Events` keeps its data in shared memory, so all workers add to one history. Code
-//! that decides requests or serves the admin API calls `get`, and does nothing if there are no
-//! events. The *driver* is the library's gossip thread, which runs in one worker at a time.
+//! The library's `Events` keeps its data in shared memory, so all workers add to one history.
 
 use std::sync::{Arc, OnceLock};
 

@@ -1,8 +1,7 @@
 //! The shared memory behind metrics and `gabion_admin`: samples, reload counts and the mailbox.
 //!
 //! A scrape or an admin request reaches one worker, but must describe all of them, so this data is
-//! in a zone of its own. `ffi::shm` maps the zone if a location serves metrics or the admin API,
-//! and calls `Shared::open` for each configuration.
+//! in a zone of its own.
 //!
 //! The zone has a header, a histogram of sampled decision times, and the counts of `metric_values`.
 //! With `gabion_admin`, two parts follow: the [`Mailbox`], and sketches of the busiest keys.

@@ -1,5 +1,4 @@
-//! The slots in use of one nginx instance. A *slot* is what a request in flight holds under a
-//! concurrency limit or a reservation.
+//! The slots in use of one nginx instance.
 //!
 //! The library's `SlotTable` counts the slots of each key in shared memory. `SlotZone` wraps that
 //! table for the evaluator, and adds recovery from crashes and growth across reloads.

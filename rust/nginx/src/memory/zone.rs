@@ -1,9 +1,7 @@
 //! A shared memory zone: a header and statistics, followed by the counter table.
 //!
 //! Each `gabion_limit_zone` that holds rules has one. Every worker decides requests against its
-//! table, and the *driver* (the gossip thread, which one worker runs) replicates the table.
-//! `ffi::shm` formats a new zone or attaches an existing one, and this file reads and writes the
-//! words before the table.
+//! table, and the driver replicates the table.
 //!
 //! The words before the table outlive workers, and any reload that keeps the zone. They hold the
 //! member's identity, clock offset and secret, per-rule statistics, reset generations and flags,
@@ -21,14 +19,8 @@
 //! table        the counters
 //! ```
 //!
-//! Terms:
-//!
-//! - The *lease* elects the one worker that runs the driver, the *leader*. A *takeover* is one
-//!   acquisition of it.
-//! - An *incarnation* identifies one run of this member's counts, and a *session* one driver.
-//! - *Cluster time* is the clock on which the members agree, and which the counters use.
-//! - A *cause* is the reason for an unusual event, such as a request that was admitted uncounted.
-//! - A *flag* turns rules on or off at runtime. Its setting is a *share*: on, off or a percentage.
+//! A *takeover* is one acquisition of the lease, and an *incarnation* identifies one run of this
+//! member's counts.
 
 use std::sync::{Arc, OnceLock};
 

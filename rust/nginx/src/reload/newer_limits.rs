@@ -4,8 +4,8 @@
 //! After a reload, nginx's old workers keep running until their requests end. A request can wait in
 //! a queue for a long time, and must not be held to a limit that the operator has since changed.
 //!
-//! Those workers cannot load the new configuration, but their queued requests (*waiters*) must
-//! follow it. So the master writes an [`Enforced`] as JSON to an anonymous file, which all workers
+//! Those workers cannot load the new configuration, but their queued requests (waiters) must follow
+//! it. So the master writes an [`Enforced`] as JSON to an anonymous file, which all workers
 //! inherit. It lists the rules that some location enforces, each with its queue, the limit of each
 //! tier, and the names in `tiers.by` and `limit_from`. An old worker reads it once, and
 //! [`Newer::present`] compares it with the worker's own:
@@ -14,12 +14,8 @@
 //! - If a rule of the same name, or a new one that queues the same keys, has other counters, the
 //!   waiter keeps the old rule. If that successor has `mode: deny`, the waiter is denied.
 //! - A rule that is gone or no longer enforced releases the waiter.
-//! - A waiter of `gabion_limit_conn` (a *cap*) follows the location with the same name, in the
+//! - A waiter of `gabion_limit_conn` (a cap) follows the location with the same name, in the
 //!   server with the same name. Without a match it keeps its number.
-//!
-//! A rule's *counter name* is a hash that identifies its counters, and changes when the counts
-//! cannot carry over. A rule can give a request its *own limit*: that of a *tier*, which the
-//! attribute in `tiers.by` selects, or a number in the attribute that `limit_from` names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;

@@ -1,22 +1,18 @@
 //! Carries hits from the workers whose zones a reload has replaced to the workers that have the new
 //! zones. spec: slt-14, que-8
 //!
-//! A *zone* is shared memory with counters. When a reload changes a zone's layout, the master
-//! copies its counts into new memory, and any hit that an old worker counts after that would be
-//! lost.
+//! When a reload changes a zone's layout, the master copies its counts into new memory, and any hit
+//! that an old worker counts after that would be lost.
 //!
 //! Old workers finish their requests after a reload, but cannot reach the new memory. Once the copy
-//! is complete and their zone is *retired*, they write every hit that they count to a pipe, and
-//! also their late charges (those made after a response). Each charge has the limit and the *plan*
-//! (the tier or rate of a token bucket) that its request had.
+//! is complete and their zone is retired, they write every hit that they count to a pipe, and also
+//! their late charges (those made after a response). Each charge has the limit and the plan (the
+//! tier or rate of a token bucket) that its request had.
 //!
 //! The master opens the pipe, and all workers inherit it. Each record is written and read whole.
 //! New workers read the pipe every 250 ms, and a new leader reads it before it starts its driver. A
 //! hit counts from the time when it is read. While the pipe is full (1 MiB, or 26,112 charges), a
 //! worker adds its charges up by key in a *backlog*, which it sends later.
-//!
-//! The *leader* is the one worker that runs gossip, on a thread called the *driver*. A `Part` is
-//! one charge: the hits of one request on one key of a rule.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

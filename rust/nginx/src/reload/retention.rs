@@ -1,18 +1,13 @@
 //! Keeps the counts of the rules that reloads remove. spec: ret-1
 //!
 //! An operator may remove a rule by mistake and restore it soon afterwards. Its clients must not
-//! get a fresh quota that way. `ffi::build` calls `Retention::carry_over` on each reload, before
-//! the *zones* (the pieces of shared memory with counters) are declared.
+//! get a fresh quota that way.
 //!
 //! The rules removed from a zone move to a hidden zone of the same name, so they take no space from
 //! configured rules. The hidden zone is replicated like any other, and has no entry in the status.
 //!
 //! A rule that a later reload restores thus has its counts from its first request. The library's
 //! [`Retained`] decides for how long each rule is kept.
-//!
-//! Each rule has three parallel specifications: for the counter table (`table`, or `subs` in a
-//! zone's plan), for the pump that moves counts between the table and gossip (`pump`), and for
-//! gossip (`limiters`). `order_names` are the hashes by which resets and flag changes address it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

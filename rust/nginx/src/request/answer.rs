@@ -1,9 +1,8 @@
 //! Turns the decision on a request into the `Answer` that nginx's variables and headers show.
 //!
-//! The library's pipeline decides each rule separately, and returns a summary of the results
-//! (*findings*). The evaluator calls `Answer::new` to reduce that summary to one `Status` and one
-//! rule whose figures are shown. A dry-run rule can appear in the `$gabion_*` variables, but never
-//! in response headers, which describe only limits that are enforced.
+//! `Answer::new` reduces the pipeline's summary to one `Status` and one rule whose figures are
+//! shown. A dry-run rule can appear in the `$gabion_*` variables, but never in response headers,
+//! which describe only limits that are enforced.
 
 use gabion_admit::headers::Shown;
 use gabion_pipeline::{Finding, Summary};

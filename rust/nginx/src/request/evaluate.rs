@@ -10,18 +10,9 @@
 //! - `late` charges after the response, and `sample` records keys for the admin API.
 //! - `state`, `redirect` and `origin` keep a request from being counted twice across redirects.
 //!
-//! A *check* is one rule applied to one key, a *batch* is the checks of one decision, and a
-//! *finding* is a check with its result. A *cap* is one `gabion_limit_conn`, and a *slot* is what a
-//! request holds under a concurrency limit. A *zone* is shared memory with counters. A reload that
-//! replaces a zone *retires* it, and old workers then *relay* their hits to the new zone.
-//!
-//! A request that must wait in a queue, or for the member that owns an exact key, is *parked*:
-//! nginx suspends it, and evaluates it again afterwards. The pipeline's *life cycle* tracks such a
-//! request, and any request that holds a slot or is charged after its response.
-//!
-//! A rule's key comes from its *bindings*, each a template, or from *attributes* that the rules of
-//! a policy share. A *stage* is a group of limits that is decided together. A *tenant* is a value
-//! of `queue_fair_by`, and a queue serves its tenants in turn.
+//! A request that must wait in a queue, or for the member that owns an exact key, is parked: nginx
+//! suspends it, and evaluates it again afterwards. The pipeline's life cycle tracks such a request,
+//! and any request that holds a slot or is charged after its response.
 
 use std::cell::Cell;
 use std::hint::cold_path;

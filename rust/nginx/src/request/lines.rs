@@ -1,9 +1,8 @@
 //! Formats log lines. Client-supplied values are escaped, so that a value cannot end the line,
 //! start another field, reorder the displayed text or grow without bound.
 //!
-//! `ffi::respond` and `ffi::warnings` format a request's values with `fields`, and `ffi::log` wraps
-//! a whole message in a `Line`. Credentials are masked too, so that an API key in a rule's key or
-//! in the request's URL does not reach the error log.
+//! Credentials are masked too, so that an API key in a rule's key or in the request's URL does not
+//! reach the error log.
 
 use std::fmt::{self, Write as _};
 

@@ -1,13 +1,11 @@
 //! Keeps what a request's costs need from before an internal redirect.
 //!
 //! Some rules charge a request what it really cost, such as the tokens that an upstream reports in
-//! a header. `ffi::flight` creates a `Reported` when such a rule admits a request, `ffi::outcome`
-//! adds each upstream's answer to it, and `evaluate::late` computes the cost. A *life cycle* is one
-//! admission, from the decision to the end of the request. An attribute's *slot* is its number.
+//! a header.
 //!
 //! A cost is read after the response. By then a redirect may have replaced the URI, and nginx
 //! forgets an upstream's headers if it contacts another. A cost is either the template of `cost=`,
-//! or a policy's *price*: a sum of *amounts*, each at a *weight* that another attribute can select.
+//! or a policy's price: a sum of *amounts*, each at a *weight* that another attribute can select.
 //!
 //! If a rule's cost reads only an upstream's headers, the costs that the upstreams report are added
 //! up. The amounts that a price takes from those headers are added up too. Each amount has the

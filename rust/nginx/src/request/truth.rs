@@ -1,8 +1,6 @@
 //! Interprets a variable as a condition, as in `except_if=$var`.
 //!
-//! nginx's variables are text and have no boolean type. The evaluator uses this one definition for
-//! `except_if=` and `only_if=` on each request. The lints use it too, to warn about a condition
-//! that can never be false.
+//! nginx's variables are text and have no boolean type.
 
 /// False for an empty value and for `0`, `false`, `off` and `no` in any case; otherwise true.
 pub(crate) fn is_true(value: &[u8]) -> bool {

@@ -1,10 +1,8 @@
-//! Works out since when each billed rule has been counted, so that a usage export (a report of each
-//! customer's hits, for invoices) can say that it lacks a part of a period. spec: use-9
+//! Works out since when each billed rule has been counted, so that a usage export can say that it
+//! lacks a part of a period. spec: use-9
 //!
 //! A rule that is added or changed on the 10th has no counts for the first nine days of the month.
-//! No single member knows those times for the whole cluster, so they are kept in *registers*: small
-//! records that the gossip node replicates and saves in the state file. The gossip thread calls
-//! `Registers::run` to merge in what this member knows.
+//! No single member knows those times for the whole cluster, so they are kept in registers.
 //!
 //! Each rule has up to three registers, each with a pair of numbers. The greater pair wins a merge,
 //! so a time is inverted (`!`) where the earliest must win.
@@ -19,10 +17,9 @@
 //!
 //! The results are copied to [`RuleNotes`], where the process that serves an export can read them.
 //!
-//! A *lookup* is a list of customers, and a rule is *billed* if it counts by a lookup's keys. The
-//! node calls all these registers `former_keys`, because the record was first made for keys that
-//! have left a list. Its field `lookup` tells the kinds apart. A rule's id is that of its counters,
-//! so a change that starts new counters makes it another rule.
+//! The node calls all these registers `former_keys`, because the record was first made for keys
+//! that have left a list. Its field `lookup` tells the kinds apart. A rule's id is that of its
+//! counters, so a change that starts new counters makes it another rule.
 
 use std::collections::BTreeSet;
 

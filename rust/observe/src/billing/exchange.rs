@@ -1,17 +1,15 @@
 //! Connects billing to the gossip node, which replicates its records and saves them in the state
-//! file. The gossip thread calls it regularly. spec: use-8
+//! file. spec: use-8
 //!
-//! Billing lets a *usage export* list each customer's hits. Customers are the entries of a *lookup*
-//! (a list of keys), and a *name* records that an entry was counted, so that the customer can still
-//! be listed after leaving. Each call merges the names that peers have sent, and gives the node the
-//! names that have changed here.
+//! Each call merges the names that peers have sent, and gives the node the names that have changed
+//! here.
 //!
-//! Less often, a *review* updates the node's *registers*, which are small replicated records. They
-//! say what an export may lack: names that found no memory, times whose hits were not counted or
-//! saved (*lapses*), and the time before each rule's start. A review is due:
+//! Less often, a *review* updates the node's registers. They say what an export may lack: names
+//! that found no memory, times whose hits were not counted or saved (*lapses*), and the time before
+//! each rule's start. A review is due:
 //!
 //! - when a list or a register has changed;
-//! - after a *sweep*, which searches the counters for customers without a name;
+//! - after a sweep, which searches the counters for customers without a name;
 //! - after a *miss*, which is a request that found no entry because a list was incomplete;
 //! - at the start of each billing period, and otherwise once a minute.
 

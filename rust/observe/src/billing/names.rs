@@ -1,22 +1,17 @@
 //! Decides when a customer's name is written, and tells a usage export what the names say.
 //! spec: use-7
 //!
-//! A usage export reports the hits of each entry of a *lookup*, which is a list that maps keys,
-//! such as API keys, to values, such as plans. Counters have only hashes, so the export needs a
-//! record of the entries that have left the list.
-//!
-//! That record is the *name*: an entry with a time, which its `Stamp` holds. A request writes it
-//! once in each *round*, which is the rule's period or at least an hour, so the name stands for
-//! usage until the end of that round (`note_count`). A member that sees a named entry leave its
-//! list gives the name that time instead (`note_change`). An export lists the present entries, and
-//! then the named entries that the list no longer has (`former_entries`).
+//! A name is an entry of a lookup with a time, which its `Stamp` holds. A request writes it once in
+//! each *round*, which is the rule's period or at least an hour, so the name stands for usage until
+//! the end of that round (`note_count`). A member that sees a named entry leave its list gives the
+//! name that time instead (`note_change`). An export lists the present entries, and then the named
+//! entries that the list no longer has (`former_entries`).
 //!
 //! A peer can *withhold* the text of a name, as for a credential, and send only its hashes. Such a
 //! name is explained by any known entry with the same hashes. Otherwise the export reports a gap.
 //!
-//! A `Tracked` describes one lookup. A `Snapshot` is one version of its list, and is *partial* if
-//! it has only the good rows of a faulty list. `Names::update` calls its closure with the entry's
-//! present stamp, and keeps the later of that and the result.
+//! `Names::update` calls its closure with the entry's present stamp, and keeps the later of that
+//! and the result.
 
 use std::collections::BTreeMap;
 

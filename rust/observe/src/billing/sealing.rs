@@ -1,10 +1,8 @@
 //! Encodes and encrypts (*seals*) the names of customers, for peers and for the state file.
 //! spec: wire-103
 //!
-//! A *name* is a key and a value of a lookup (a list of customers), with the time at which that
-//! customer was counted. Members share names so that any of them can export the usage of a customer
-//! who has left the list. The gossip node treats them as opaque bytes: it gets them through
-//! `NameSource`, and what it receives goes to `Sealer::merge`.
+//! The gossip node treats names as opaque bytes: it gets them through `NameSource`, and what it
+//! receives goes to `Sealer::merge`.
 //!
 //! Names are sent in batches, each encrypted under the secret that hashes counter keys. If none is
 //! configured, that secret follows from the cluster id and is thus *public*. A key that may be a

@@ -1,9 +1,7 @@
-//! Stores the *names* of one member, in atomic words that nginx's worker processes can share.
+//! Stores the names of one member, in atomic words that nginx's worker processes can share.
 //!
-//! A name says that a customer, which is a key and a value of a lookup (a list in the policy), was
-//! counted at some time. A usage export needs it to list a customer who has left the lookup,
-//! because counters have only hashes. Requests write names, the gossip thread sends those that have
-//! changed, and exports scan them all. spec: use-7
+//! Requests write names, the gossip thread sends those that have changed, and exports scan them
+//! all. spec: use-7
 //!
 //! Since requests write here, nothing locks or allocates, and a worker that crashes leaves nothing
 //! stuck. The memory has three parts: a header of `Word`s, a hash index, and an arena to which

@@ -1,17 +1,13 @@
 //! Finds the customers that have usage but no name, and names them. That search is a *sweep*.
 //!
-//! Customers are the entries of a *lookup*, a list of keys with values. A request normally records
-//! its customer's *name* (the entry and the time), so that a usage export can list the customer
-//! after it has left the list. But the counts that release 0.4 has stored have no names, and a
-//! member records none until its list has a customer who has just signed up. A sweep repairs that.
-//! It computes the counter key of each given entry, and names the entry if that counter exists.
+//! A request normally records its customer's name. But the counts that release 0.4 has stored have
+//! no names, and a member records none until its list has a customer who has just signed up. A
+//! sweep repairs that. It computes the counter key of each given entry, and names the entry if that
+//! counter exists.
 //!
 //! A member sweeps the keys that arrive in a list or leave it, since a customer may have called
 //! before the list had it. It sweeps all entries when it first has its counts. That includes the
 //! entries that have left in the last ten minutes, such as those in its old copy of the list.
-//!
-//! A `Tracked` describes one lookup. Its `from` is the attribute that has the keys, such as
-//! `api_key`, and its `naming_rules` are the rules whose requests record names in it.
 // defines: use-11
 
 use std::collections::BTreeSet;

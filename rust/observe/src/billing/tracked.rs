@@ -1,19 +1,13 @@
 //! Finds the lookups whose keys are customers, and the rules that bill them. spec: use-7
 //!
-//! A *lookup* is an attribute that a policy derives through a list, such as `plan` from `api_key`.
 //! An attribute *follows* from another if it is that attribute, or is derived from it.
 //!
-//! A rule is *billed* by a lookup if it meets two conditions. Everything that it counts by follows
+//! A rule is billed by a lookup if it meets two conditions. Everything that it counts by follows
 //! from the lookup's keys. And it has periods (fixed windows), has a limit by key, or lasts an hour
-//! or more. A usage export, which reports each customer's hits for invoices, lists such rules.
-//! Their requests record a *name*, which is the customer's entry and the time, so that the export
-//! can still list a customer who has left the list.
+//! or more.
 //!
 //! [`Tracked`] is computed from the policy, and has what the rest of billing needs to know about
 //! one such lookup.
-//!
-//! A `Snapshot` is one version of a lookup's entries. Its entries are either written in the policy,
-//! or loaded from a source such as a file or a URL (`list_of`).
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};

@@ -1,9 +1,7 @@
 //! One event: its fields, its id, and its forms in the log and in JSON.
 //!
-//! An *event* is something that an operator or a program may act on, such as a ban, a reload, or a
-//! key that has used 80% of its limit. It is logged, and posted as JSON to the policy's webhook,
-//! which is called the *receiver*. Several members can report the same thing, so the id is a hash
-//! of what happened, by which the receiver can drop repeats.
+//! An event is logged, and posted as JSON to the policy's receiver. Several members can report the
+//! same thing, so the id is a hash of what happened, by which the receiver can drop repeats.
 //!
 //! Each event is logged once, at a level that its host shows by default, and only failures can be
 //! throttled. Credentials in keys are masked, and so are the random words of a posted message.

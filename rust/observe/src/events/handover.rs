@@ -1,7 +1,6 @@
 //! Passes undelivered events from an nginx worker that a reload has replaced to a worker that goes
 //! on. spec: evt-9
 //!
-//! Each worker has an *outbox* of events, as JSON, that wait to be posted to the policy's webhook.
 //! If the webhook is down during a reload, those events would end with their worker.
 //!
 //! The master creates a socket pair before it forks, so every worker has both ends. The old worker

@@ -1,8 +1,7 @@
 //! The state that requests consult to report thresholds, and the member's counts of events.
 //!
-//! A rule with `notify` emits an event when a key reaches a *threshold*, such as 80% of its limit.
-//! Each threshold is reported only once in a *period* (a window of the rule), so a request must
-//! know what its key has reported already.
+//! Each threshold of `notify` is reported only once in a period, so a request must know what its
+//! key has reported already.
 //!
 //! The state is kept in atomic words, so that nginx's workers can share it and a worker that
 //! crashes cannot leave it locked. The constants below are indexes of words. Besides the counts,
@@ -19,8 +18,7 @@
 //!
 //! A *tag* is a part of a key's hash, which stands for the key in an entry. The caches of marks and
 //! names give a key several buckets, and `buckets_of` goes on to the next only while they are full,
-//! so that a few keys touch only a few pages. The *receiver* is the webhook to which events are
-//! posted.
+//! so that a few keys touch only a few pages.
 
 use std::ops::Range;
 use std::sync::OnceLock;

@@ -1,8 +1,7 @@
-//! Holds the events, such as bans and reloads, that wait to be posted to the policy's *receiver* (a
-//! webhook), in bounded memory.
+//! Holds the events, such as bans and reloads, that wait to be posted to the policy's receiver, in
+//! bounded memory.
 //!
-//! This file is the queue and its retry policy, and does no network I/O. The thread that logs
-//! events calls `push`. The thread that posts loops over `wait`, `take_due` and `finish`.
+//! This file is the queue and its retry policy, and does no network I/O.
 //!
 //! Events are posted in order, as JSON arrays, and again with exponential backoff until the
 //! receiver answers 2xx. If a reload changes the receiver, the waiting events go to the new one. If
@@ -13,10 +12,6 @@
 //! oldest events. A process that stops logs what is in its queues, and waits at most 2 s for the
 //! receiver. Every dropped event is counted. After a loss, the member forgets which thresholds it
 //! has reported, so that keys report them again.
-//!
-//! A *threshold* event says that a key has used, say, 80% of its limit, and is normally sent only
-//! once in a period. `Memory` is what the processes of this member share about events: the totals,
-//! the present failure, and the record of those reported thresholds.
 // defines: evt-8
 #![cfg_attr(not(feature = "client"), allow(dead_code))]
 

@@ -1,8 +1,7 @@
-//! The thread that posts events, such as bans and reloads, to the policy's *receiver* (a webhook).
+//! The thread that posts events, such as bans and reloads, to the policy's receiver.
 //!
-//! The *outbox* is the queue of events that wait for delivery. This thread is started when a policy
-//! first names a receiver, and runs its own single-threaded tokio runtime, since the host may have
-//! none.
+//! This thread is started when a policy first names a receiver, and runs its own single-threaded
+//! tokio runtime, since the host may have none.
 //!
 //! It takes batches from the outbox, in order, and posts each as a JSON array. Only a 2xx answer
 //! counts as delivered, and the outbox retries anything else. Redirects are not followed. The token

@@ -3,8 +3,7 @@
 //!
 //! Requests write to the ledger as they are decided. It is an array of atomic words, which nginx's
 //! workers share, and the constants below are offsets into it. A row's *tag* is the word that
-//! identifies its key, rule and result. Callers describe a request by an `Occasion`, which has its
-//! rule, key and time, and a way to get the key's text.
+//! identifies its key, rule and result.
 //!
 //! The ledger has a row for each *spell*: a run of requests of one key under one rule, with one
 //! result ([`Kind`]) and at most one banned network, and without a pause of more than an hour. A

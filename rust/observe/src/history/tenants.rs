@@ -1,9 +1,6 @@
 //! Notices a queue whose `fair_by` has no value for any request, as when it is misspelt.
 //!
-//! `fair_by` names the attribute by which a rule's queue shares out its turns, and each value of
-//! that attribute is a *tenant*. A *waiter* is a request that has waited in the queue.
-//!
-//! Such a queue serves its waiters in one line, instead of in turns for each tenant. A rule is
+//! Such a queue serves its waiters in one line, instead of in turns for each value. A rule is
 //! reported as not fair if its first ten waiters at this member, or its last hundred, had no value.
 //! The member then logs `queue_not_fair`, and the console warns until a waiter has a value.
 // defines: que-15

@@ -1,8 +1,5 @@
 //! Finds the busiest keys of each rule in fixed memory, with a space-saving sketch.
 //!
-//! Sampled requests call `record`. The admin API calls `top` for one rule, and `busiest` to answer
-//! a peer that collects the busiest keys of the whole cluster.
-//!
 //! A rule's sketch has 128 slots in sets of 16, and a key's hash chooses its set. A new key
 //! replaces the least used key of its set, and inherits that count as its possible error. So a key
 //! with more than a sixteenth of its set's hits stays in the sketch. For example, a key that

@@ -1,10 +1,9 @@
 //! The ring buffers of a timeline, in memory that processes can share.
 //!
-//! A *timeline* records the requests of a member and of each rule over time, for the console's
-//! chart. A writer periodically passes `Readings` of ever-growing counters to `Locked::record`,
-//! which adds their growth to the *step* (interval of time) in which it happened.
+//! A writer periodically passes `Readings` of ever-growing counters to `Locked::record`, which adds
+//! their growth to the *step* (interval of time) in which it happened.
 //!
-//! A rule takes a *slot* at its first request, so only the slots in use become resident. A slot has
+//! A rule takes a slot at its first request, so only the slots in use become resident. A slot has
 //! the counters as they were last read, and a ring of [`Totals`] for each [`Range`]. When all slots
 //! are taken, a new rule takes that of a rule which is no longer configured. Writers hold a lock
 //! that expires, so a worker that crashes cannot keep it. Readers take none.

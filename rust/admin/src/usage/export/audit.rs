@@ -1,23 +1,17 @@
 //! Checks an export of customers' usage against the table, to find usage that none of its rows
 //! shows.
 //!
-//! An export finds counters by hashing the keys of a *lookup*, which is the list of customers. So
-//! it misses a customer whose key it does not know, and must then report a *gap*: a warning that
-//! the export is incomplete.
-//!
-//! The first page of the previous period is compared with all counters of each rule. A counter that
-//! no known key leads to is often harmless, since a rule can also count callers who are not
-//! customers. It is a gap if only the lookup can explain its usage: the rule counts no other keys,
-//! or the usage exceeds their limit times one more than the number of members. With a limit of 100
-//! and three members, an unlisted counter is thus a gap above 400 hits. While any unlisted counter
-//! exists, a list from a URL must have been polled since the period ended.
+//! An export finds counters by hashing the keys of a lookup, so it misses a customer whose key it
+//! does not know. The first page of the previous period is therefore compared with all counters of
+//! each rule. A counter that no known key leads to is often harmless, since a rule can also count
+//! callers who are not customers. It is a gap if only the lookup can explain its usage: the rule
+//! counts no other keys, or the usage exceeds their limit times one more than the number of
+//! members. With a limit of 100 and three members, an unlisted counter is thus a gap above 400
+//! hits. While any unlisted counter exists, a list from a URL must have been polled since the
+//! period ended.
 //!
 //! If the names of some customers are known to be missing, every unlisted counter is a gap, in
 //! either period (spec: use-13).
-//!
-//! A *stranger* is a caller who is no customer. `from` is the attribute whose values are the
-//! lookup's keys, such as `api_key`. An attribute *follows* another if it is that attribute, or is
-//! derived from it.
 // defines: use-10
 
 use std::collections::BTreeSet;

@@ -1,13 +1,10 @@
 //! Finds the counters that one customer has used under a rule, for an export of usage.
 //!
-//! A customer is a key of a *lookup*, which is a table such as one from API keys to plans. A rule's
-//! key can include what lookups give for the customer, such as a plan or an organisation. When such
-//! a value changes, the customer moves to another counter, and the earlier counter still has usage
-//! to invoice. The table holds only hashes, so each combination of the values that the customer has
-//! had in the period is hashed, and the counters with usage are kept. spec: use-2, use-7
-//!
-//! `from` is the attribute whose values are the customers' keys, such as `api_key`. A *column* is
-//! one lookup with its present and former entries.
+//! A rule's key can include what lookups give for the customer, such as a plan or an organisation.
+//! When such a value changes, the customer moves to another counter, and the earlier counter still
+//! has usage to invoice. The table holds only hashes, so each combination of the values that the
+//! customer has had in the period is hashed, and the counters with usage are kept.
+//! spec: use-2, use-7
 
 use std::cell::Cell;
 

@@ -1,15 +1,12 @@
 //! Decides whether a new filter, or an edit of a rules file, can share a member with the others.
 //!
-//! A *member* is the limiter that all of Envoy's filters with one name share, and a *version* is
-//! one filter's parsed configuration. A member has one set of settings, and one set of rules for
-//! each *domain*. `Filter::new` calls `check`, and an error makes Envoy reject the filter's
-//! configuration.
+//! A member has one set of settings, and one set of rules for each domain.
 //!
 //! Envoy makes the filters of an update one by one, and does not say which filter each replaces. So
 //! a difference is a conflict only between filters that are certain to run together. That is
-//! certain at Envoy's start, and for filters that declare different *owners*, since a filter
-//! replaces only filters of its own owner. In any other case the later filter applies, with a
-//! warning if both came together.
+//! certain at Envoy's start, and for filters that declare different owners, since a filter replaces
+//! only filters of its own owner. In any other case the later filter applies, with a warning if
+//! both came together.
 
 use std::iter::once;
 use std::sync::Arc;

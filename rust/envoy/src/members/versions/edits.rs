@@ -1,17 +1,16 @@
 //! Builds a member's configuration at each reload, taking in the edits of its filters' rule files.
 //!
-//! A *member* is the limiter that Envoy's filters of one name share, and a *version* is one
-//! filter's parsed configuration. The member calls the closure from `source` whenever it reloads.
-//! That closure holds a `Selection`: the versions whose rules apply, and the *standbys*, which have
-//! a rule file but contribute no rules now. A filter's policy is parsed once, and again only if one
-//! of its rule files has another text. The member's settings are read at each reload, so that
-//! rotated gossip keys apply.
+//! The member calls the closure from `source` whenever it reloads. That closure holds a
+//! `Selection`: the versions whose rules apply, and the *standbys*, which have a rule file but
+//! contribute no rules now. A filter's policy is parsed once, and again only if one of its rule
+//! files has another text. The member's settings are read at each reload, so that rotated gossip
+//! keys apply.
 //!
-//! Like a new filter, an edit must not take a domain (a named group of rules) from a filter of
-//! another `owner`, and must fit in the member. The edits that a reload finds are checked together,
-//! since two may be valid only together, and if that fails, file by file. A filter whose edit is
-//! refused keeps its last good rules, so a bad file holds back no other. That filter still gets the
-//! valid edits of files that it shares.
+//! Like a new filter, an edit must not take a domain from a filter of another `owner`, and must fit
+//! in the member. The edits that a reload finds are checked together, since two may be valid only
+//! together, and if that fails, file by file. A filter whose edit is refused keeps its last good
+//! rules, so a bad file holds back no other. That filter still gets the valid edits of files that
+//! it shares.
 // defines: rel-6
 
 use std::collections::BTreeMap;

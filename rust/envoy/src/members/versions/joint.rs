@@ -1,8 +1,7 @@
 //! Applies an update that changes a derived attribute in several filters to all of them at once.
 //!
-//! Envoy's filters of one name share a limiter, and each brings the rules of some domains. After an
-//! update, a new filter normally takes effect at its own first request, since its listener may be
-//! warming. Until then the filter is *idle*, and afterwards it is *reached*.
+//! After an update, a new filter normally takes effect at its own first request, since its listener
+//! may be warming. Until then the filter is *idle*, and afterwards it is reached.
 //!
 //! But a filter's rules can read an attribute that another filter's policy *derives*, such as a
 //! plan that is looked up from an API key. Suppose that one update changes that lookup in filter A,

@@ -1,9 +1,7 @@
 //! Chooses which filters' configurations a member runs while old and new filters exist side by
 //! side.
 //!
-//! A *member* is the limiter that Envoy's filters of one name share. A *version* is one filter's
-//! parsed configuration, and a `Selection` is the list of versions whose rules apply. On each pass,
-//! the keeper thread builds a `Transition` with two candidate selections:
+//! On each pass, the keeper thread builds a `Transition` with two candidate selections:
 //!
 //! - `by_precedence` prefers the filters that have had a request, because a newer filter's listener
 //!   may still be warming. It is the one that normally runs.

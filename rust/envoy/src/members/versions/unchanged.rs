@@ -1,8 +1,7 @@
 //! Lets the filters that an update leaves as they were serve at once.
 //!
-//! Envoy's filters of one name share a limiter, and each brings the rules of some domains. A new
-//! filter is *idle* until its first request, and *reached* afterwards. That request normally waits
-//! for the *keeper*, the thread that looks through all filters and reloads the limiter.
+//! A new filter's first request normally waits for the keeper, which looks through all filters and
+//! reloads the member.
 //!
 //! An update makes all filters of a listener again, even the unchanged ones. If each of them woke
 //! the keeper, the cost of an update would grow with the square of their number. So `by_precedence`

@@ -4,9 +4,6 @@
 //! is safe only if the rows of the counter table still mean the same. So the name includes a hash
 //! of everything that determines their layout and meaning. If the hash changes, the zone gets new
 //! memory, and `ffi::migration` copies the counts into it.
-//!
-//! `catalog` calls this for each configured zone, and `retention` for each zone of removed rules. A
-//! `SubSpec` describes one rule's part of the table.
 
 use gabion_rule::{CounterIdentity, KeyHasher, Rule, Tier, own_limits};
 use gabion_table::SubSpec;

@@ -1,9 +1,7 @@
 //! Maps each request attribute that rules use to an nginx template.
 //!
-//! An *attribute* is a named value of a request, such as `path` or `api_key`. Rules with
-//! `match: request` use attributes, so that one rules file serves nginx, Envoy and gabiond.
-//! `Catalog::build` calls `resolve` to learn which nginx text supplies each of them. The rule table
-//! numbers the attributes, and calls that number a *slot*.
+//! Rules with `match: request` use attributes, so that one rules file serves nginx, Envoy and
+//! gabiond.
 //!
 //! The template comes from `gabion_bind`, a built-in default, or the variable of the same name.
 

@@ -11,9 +11,8 @@
 //! This file follows such chains of `map` and `set` back to a header in which proxies name their
 //! client.
 //!
-//! `ffi::build` runs it while the configuration loads, although it logs no warning. The evaluator
-//! uses the result to test a request's forwarded address against the banned networks. The *outline*
-//! is the configuration's text as a tree of directives.
+//! It logs no warning. The evaluator uses the result to test a request's forwarded address against
+//! the banned networks.
 
 use gabion_pipeline::clients;
 use gabion_rule::network::Network;

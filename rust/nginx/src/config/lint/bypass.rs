@@ -3,9 +3,6 @@
 //! `return` and `rewrite` run in the rewrite phase, and limits in the later preaccess phase. So the
 //! limit in `location / { gabion_limit api; return 200; }` never runs. The lint warns only if every
 //! request leaves the block that way, or every request that is not for a file.
-//!
-//! `ffi::build` calls `never_reached` with the *outline*, which is the configuration's text as a
-//! tree of directives. `redirects` uses `exit` to follow a request through rewrites.
 
 use super::flatten;
 use super::outline::Directive;

@@ -4,10 +4,6 @@
 //! which then rejects requests that its author meant only to log. The lint walks the blocks with
 //! the directives that each inherits. It warns if no block under a dry-run directive has a limit of
 //! its kind, but one has a limit of another.
-//!
-//! `ffi::lint` calls `misplaced_dry_runs` while the configuration loads. The *outline* is the
-//! configuration's text as a tree of directives, and a `switch` is a directive such as
-//! `limit_req_dry_run`, whose `kind` is `limit_req`.
 
 use std::collections::BTreeMap;
 

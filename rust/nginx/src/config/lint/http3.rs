@@ -4,9 +4,7 @@
 //! request, so every request gets a fresh counter. `$http_host` is empty, and an empty key skips
 //! the rule. A client could thus avoid the limit by choosing its protocol.
 //!
-//! `ffi::build` calls `unfit_keys` while the configuration loads. The lint follows each key's
-//! variables through the `map` and `set` directives of the *outline*, which is the configuration's
-//! text as a tree.
+//! The lint follows each key's variables through the `map` and `set` directives.
 
 use super::outline::Directive;
 use super::{Definitions, flatten, key_variables};

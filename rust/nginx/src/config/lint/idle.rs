@@ -4,12 +4,8 @@
 //! Those two *endpoints* must answer during a flood, so they apply only limits that their own
 //! location names. A limit on a server that serves nothing else therefore limits nobody.
 //!
-//! `ffi::lint` calls `limits_around_endpoints` with the *outline*, the configuration's text as a
-//! tree of directives. The lint stays silent if the block may serve anything else, or if the
-//! configuration checks a password, since an endpoint with a password keeps its limits.
-//!
-//! A block's `serves` says what else it may serve: `files` if it has `root` or `alias`, and `other`
-//! if it has any directive that may give it other content.
+//! The lint stays silent if the block may serve anything else, or if the configuration checks a
+//! password, since an endpoint with a password keeps its limits.
 
 use super::bypass::LIMITS;
 use super::endpoints::{asks_for_password, endpoint};

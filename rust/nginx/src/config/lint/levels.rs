@@ -1,9 +1,7 @@
 //! The servers and locations of an outline, each with the directives that it inherits.
 //!
-//! The *outline* is the configuration's text as a tree of directives, and each block in which
-//! limits can apply is a *level*. `lint::misplaced_limits` builds the levels once, for the lints in
-//! `unapplied`, `redirects` and `quotas`. Those must know where a directive was written and what it
-//! overrides.
+//! The lints in `unapplied`, `redirects` and `quotas` must know where a directive was written and
+//! what it overrides.
 //!
 //! This repeats nginx's inheritance for the lints: a block that has any directive of a name
 //! replaces all that it would inherit of that name. [`Rules`] then resolves a level's directives to

@@ -2,8 +2,8 @@
 //!
 //! The lints in `redirects` and `quotas` follow an internal redirect, such as that of `try_files`,
 //! to see which limits its target has. There is no request yet when they run, so this file repeats
-//! nginx's search on the configuration's text. A `Level` is a block with the directives that it
-//! inherits. A regular expression that cannot be compiled is left out, so it never matches.
+//! nginx's search on the configuration's text. A regular expression that cannot be compiled is left
+//! out, so it never matches.
 
 use std::collections::BTreeMap;
 

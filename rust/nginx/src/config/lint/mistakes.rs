@@ -1,5 +1,5 @@
-//! Warnings about keys, conditions and costs that nginx reads differently from their author: it
-//! has no operators, ends a name at a dash, and takes a name without `$` for text.
+//! Warnings about keys, conditions and costs that nginx reads differently from their author: it has
+//! no operators, ends a name at a dash, and takes a name without `$` for text.
 //!
 //! ```text
 //! key:$http_x-api-key     reads $http_x, followed by the text "-api-key"
@@ -9,9 +9,6 @@
 //!
 //! [`misread_templates`] checks each template that a limit uses, and then the `map` and `set`
 //! directives behind its variables.
-//!
-//! `ffi::lint` runs it while the configuration loads. A *template* is a text with variables, and
-//! the *outline* is the configuration's text as a tree of directives.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,9 +4,8 @@
 //! stream client that closes its side has left. nginx does not show a module the settings of
 //! others, so they are read from the configuration's text.
 //!
-//! This file logs no warning. `ffi::build` runs it on the *outline*, the configuration's text as a
-//! tree of directives, and `ffi::order`, `ffi::phase` and `ffi::stream` use the result. The result
-//! covers the whole configuration, and does not say which location has a directive.
+//! This file logs no warning. The result covers the whole configuration, and does not say which
+//! location has a directive.
 
 use super::outline::Directive;
 use super::{flatten, named};

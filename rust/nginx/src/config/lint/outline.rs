@@ -4,9 +4,6 @@
 //!
 //! The result, the *outline*, is a tree of [`Directive`]s with all `include`s expanded. It keeps
 //! only what a lint may need, since lists of addresses and maps can be huge.
-//!
-//! `ffi::lint` calls `read` once for each configuration, and supplies the files. The lints then
-//! search the outline for mistakes, such as a limit that a `return` skips.
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;

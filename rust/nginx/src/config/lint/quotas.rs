@@ -1,17 +1,13 @@
 //! Warnings about a quota that is charged for requests which `limit_req` or `limit_conn` then
 //! rejects. They follow the order in `ffi::order`.
 //!
-//! A *quota* here is a rule with a period of an hour or more, and a *limiter* is one of those two
+//! A *quota* here is a rule with a period of an hour or more, and a limiter is one of those two
 //! directives, with or without the prefix. Rules usually run before limiters, so a client's burst
 //! would use up its quota on requests that are never served.
 //!
-//! `lint::misplaced_limits` calls `charged_rejections` for each server while the configuration
-//! loads. For each *level* (the server or one of its locations), the lint looks for a limiter that
-//! runs after a quota, in that level or in the target of a redirect. A limit is *deferred* if
-//! `gabion_after_access` moves it behind the access checks, which is the usual remedy.
-//!
-//! An `Applied` is a rule in force at a level, with the name that selects it and whether it is
-//! deferred. Its `at` is its index among all rules.
+//! For each level, the lint looks for a limiter that runs after a quota, in that level or in the
+//! target of a redirect. A limit is *deferred* if `gabion_after_access` moves it behind the access
+//! checks, which is the usual remedy.
 
 use gabion_rule::Mode;
 

@@ -5,14 +5,6 @@
 //! `index` or `error_page` has sent the request to another location. So a request can reach an
 //! application without meeting the limit that the application's location inherits. The lint follows
 //! each redirect that the text shows, and reports the rules that are lost.
-//!
-//! `lint::misplaced_limits` calls `dropped_limits` for each server while the configuration loads. A
-//! *level* is a server or location with the directives that it inherits. The `source` is the
-//! location that redirects, and the `target` is where the request arrives.
-//!
-//! A *selector* is a directive that selects rules: `gabion_limit` or `gabion_domain`. (The function
-//! `selector` is unrelated, and splits a `location` into its modifier and path.) A rule is
-//! *deferred* if `gabion_after_access` moves it behind the access checks.
 
 use std::collections::BTreeSet;
 

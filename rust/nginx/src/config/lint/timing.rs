@@ -4,10 +4,6 @@
 //! response. [`Inputs`] follows a template through `map` and `set` to nginx's own variables, and
 //! checks those against the [`Moment`] of the limit. It also tells [`crate::request::reported`]
 //! which costs depend on a URI that a redirect can replace.
-//!
-//! `ffi::build` makes the `Inputs` from the *outline*, the configuration's text as a tree of
-//! directives. `ffi::resolve` then calls `Inputs::problem` for each template (a text with
-//! variables) that a location's limits read.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,14 +3,7 @@
 //! A rule limits nobody if no directive names it, or if every location overrides the directive that
 //! does.
 //!
-//! `lint::misplaced_limits` calls `unapplied_rules` while the configuration loads. The lint first
-//! collects which names each *level* (a server or location) applies, with inheritance. It then
-//! warns about each enabled rule that is not among them. A zone of `gabion_limit_req` or
-//! `gabion_limit_conn` is a rule of the catalog too.
-//!
-//! The *outline* is the configuration's text, parsed a second time for the lints. A `Family` is
-//! `limit_req` or `limit_conn`, and the slice `zones` has one entry for each. `gabion_domain`
-//! applies all rules of a domain that have `match: request`.
+//! A zone of `gabion_limit_req` or `gabion_limit_conn` is a rule of the catalog too.
 
 use std::collections::BTreeSet;
 

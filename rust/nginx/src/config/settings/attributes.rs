@@ -1,11 +1,7 @@
 //! `gabion_flag` and `gabion_bind`, which give the rules of a policy their flags and attributes.
 //!
-//! A *flag* is a switch that an operator can change at runtime, to turn rules on or off for all
-//! requests or for a share of them: `gabion_flag strict default=25% by=user`. An *attribute* is a
-//! named value of a request, and `gabion_bind user $http_x_user` says which nginx text supplies it.
-//!
-//! `Settings::apply` calls this file, which only parses and stores the directives. `catalog` later
-//! connects them to the rules.
+//! For example, `gabion_flag strict default=25% by=user` turns rules on for a quarter of the users,
+//! and `gabion_bind user $http_x_user` says which nginx text supplies that attribute.
 
 use gabion_rule::limits::MAX_FLAGS;
 use gabion_rule::policy::FlagSpec;

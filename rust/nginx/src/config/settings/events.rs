@@ -1,10 +1,7 @@
 //! `gabion_events_url` and its files, which stand for the section `events` of a policy.
 //!
-//! Events are notifications about bans, thresholds and reloads, which workers post to an HTTP
-//! *receiver*. A rules file can name the receiver itself, and these directives serve a site that
-//! has no such file. They can come in any order, so they are only collected while parsing.
-//! `Catalog::build` then calls `attributes_with_receiver`, since the library carries a policy's
-//! receiver with its attributes.
+//! A rules file can name the receiver itself, and these directives serve a site that has no such
+//! file. They can come in any order, so they are only collected while parsing.
 
 use std::path::PathBuf;
 

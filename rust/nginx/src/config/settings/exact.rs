@@ -1,16 +1,10 @@
 //! Which rules ask their keys' owners.
 //!
-//! Under `pace: exact`, one member owns each key and grants its quota. A worker asks owners through
-//! the *leader*, the one worker that runs the gossip thread (the *driver*), and waits for the
-//! answer. Queues, and the *slots* that requests hold under a concurrency limit, use the same
-//! connection to the leader.
+//! If no rule needs the leader, the socket between the workers is never opened.
 //!
-//! `ffi::build` calls `find_exact` once the rules are built. If no rule needs the leader, the
-//! socket between the workers is never opened.
-//!
-//! The wait follows the network. It is `min` plus four round trips for each key that the request
-//! asks about, and at most `max`. The defaults are 50 ms and 500 ms, so one key and a round trip of
-//! 10 ms give 90 ms. After that, the request is decided from local counts.
+//! The wait for an owner follows the network. It is `min` plus four round trips for each key that
+//! the request asks about, and at most `max`. The defaults are 50 ms and 500 ms, so one key and a
+//! round trip of 10 ms give 90 ms. After that, the request is decided from local counts.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};

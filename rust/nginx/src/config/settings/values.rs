@@ -1,8 +1,7 @@
 //! Parsers for values that several directives share.
 //!
-//! The modules of `settings` call these while nginx reads the configuration. Most take the
-//! directive's `name` and the `text` of its argument, and put both into the error with an example
-//! of a valid value. Ranges include both ends.
+//! Most take the directive's `name` and the `text` of its argument, and put both into the error
+//! with an example of a valid value. Ranges include both ends.
 
 use gabion_rule::parse_size_bytes;
 

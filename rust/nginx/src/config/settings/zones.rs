@@ -1,10 +1,7 @@
 //! The directives that declare zones and rules, and which of them are `local`.
 //!
-//! A *zone* is a piece of shared memory that holds the counters of some rules. `Settings::apply`
-//! calls this file for each `gabion_limit_zone` and `gabion_limit_rule`, and `catalog` later
-//! assigns the rules to the zones. `stock` adds a further zone and rule for each
-//! `gabion_limit_req_zone` and `gabion_limit_conn_zone`, and fills the fields of `Sharing` that
-//! concern them.
+//! `stock` adds a further zone and rule for each `gabion_limit_req_zone` and
+//! `gabion_limit_conn_zone`, and fills the fields of `Sharing` that concern them.
 //!
 //! A `local` rule counts on this instance alone, and is not replicated.
 

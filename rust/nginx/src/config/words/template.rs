@@ -1,8 +1,6 @@
 //! Splits a template into text and variables, as nginx does.
 //!
-//! A *template* is a directive's argument with variables, such as `user-$http_x_user`. nginx
-//! compiles templates itself, but does not say what is in them. Parsing and the lints use this file
-//! to find the variables that a key or a condition reads.
+//! nginx compiles a template such as `user-$http_x_user` itself, but does not say what is in it.
 //!
 //! A name ends at the first character that is not a letter, a digit or `_`. So `a-$b.${c}d` starts
 //! with `a-`, and has the variable `b` followed by `.`, and `c` followed by `d`.

@@ -1,10 +1,5 @@
 //! Lets a leader stop only once its workers have used the grants that it has passed on.
 //!
-//! Under an exact limit, the member that *owns* a key must *grant* each request its quota. In nginx
-//! only the *leader*, the worker that runs gossip, talks to owners. It passes their answers
-//! (*rulings*) on to the workers that have the requests. `exact::server` takes each ruling through
-//! the gate here, and closes the gate when the leader stops, as in a reload.
-//!
 //! An owner takes a grant back when the leader's channel closes. Unless the owner has learnt of the
 //! request's slot or hits by then, it grants the same quota again. spec: slt-14
 //!

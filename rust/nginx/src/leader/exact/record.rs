@@ -1,12 +1,7 @@
 //! The fixed-size records between a worker and the leader. Both run the same build of the module.
 //!
-//! Under an exact limit, a request needs quota from the member that owns its key. A *claim* is the
-//! request's need on one counter, and a *ruling* is the owner's answer. Only the *leader*, the
-//! worker that runs gossip, can reach owners, so workers exchange these records with it over a Unix
-//! socket. `tickets` writes steps and reads rulings, and `server` does the opposite.
-//!
 //! A record is 13 words in native byte order. A worker sends a [`Step`] for each claim of a
-//! request, which it identifies by a *ticket*. The leader answers with one ruling for each claim.
+//! request, which it identifies by a ticket. The leader answers with one ruling for each claim.
 //!
 //! ```text
 //! step    kind, ticket, value, counter name, key (2), hits, limit, hold, cost, size, tenant, rank

@@ -1,21 +1,12 @@
 //! The leader's side of [`crate::leader::exact`]: serves the workers' connections on the driver's
 //! event loop.
 //!
-//! Under an exact limit, the member that *owns* a key grants its quota. Only the *leader*, the
-//! worker that runs the gossip *driver*, can reach owners. Workers therefore send it each request's
-//! *claims* (one for each counter) under a number called a *ticket*, and get a *ruling* for each
-//! claim. `gossip` calls `start` whenever this worker starts a driver.
-//!
 //! Each connection is a [`Worker`]. For every request it reads the claims, asks the keys' owners in
 //! a task, and sends the rulings back. It holds the resulting [`Permit`] until the worker has ended
 //! each claim, or disconnects.
 //!
-//! A new leader knows nothing of the grants and the queued requests (*waiters*) of the previous
-//! one. It pauses before it asks the owners, so that workers can send those again first.
-//!
-//! A `Permit` holds a request's grants, and returns them when it is dropped. A *recall* wakes all
-//! waiters to select their rules again, because their limits may have changed. After a reload, old
-//! workers *relay* their hits to the new counters through a pipe.
+//! A new leader knows nothing of the grants and the queued requests (waiters) of the previous one.
+//! It pauses before it asks the owners, so that workers can send those again first.
 
 use std::collections::{HashMap, HashSet};
 use std::future::{Future, poll_fn};

@@ -1,11 +1,5 @@
 //! A worker's side of [`crate::leader::exact`]: its requests that wait for rulings or hold grants.
 //!
-//! Under an exact limit, a request needs a *grant* from the member that owns its key. It has one
-//! *claim* for each counter, and is *parked* (suspended) until each claim has its answer, a
-//! *ruling*. The claims go through the *leader*, the worker that runs gossip. When limits may have
-//! changed, queued requests (*waiters*) are *recalled*: they wake without a ruling, select their
-//! rules again and rejoin their queues.
-//!
 //! Each request gets a *ticket*, a number that identifies it in the records to and from the leader.
 //! A request stays here until all its claims have ended, so that it can be sent again to a new
 //! leader. This file does no I/O: the caller writes [`Tickets::output`] to the socket, and passes

@@ -1,19 +1,10 @@
 //! How a leader gives up the lease, and leaves its last hits with its peers or in the state file.
 //! spec: slt-14
 //!
-//! The *leader* is the nginx worker that holds the lease, and so runs the gossip *driver*, which
-//! replicates the counters and saves them. Every worker's gossip thread calls `hand_over` and then
-//! `pass_on_late_requests` as it ends. `lead` is the first zone of shared memory, through which the
-//! lease is reached.
-//!
 //! In a graceful shutdown, workers can count requests after the leader's last save. So a leader
 //! records each zone's number of requests when it resigns. Each exiting worker that finds a
 //! different number, and finds the lease free, takes the lease and saves again. With gossip, it
 //! first waits up to 2 s to meet its peers, so that they get those hits too.
-//!
-//! A worker's `Duty` is `Serve` while it competes for the lease, `Drain` while it does so on a
-//! temporary port during a binary upgrade, and `Resign` once it leaves gossip to others. A `Part`
-//! is one zone with its rules (`subs`), and a driver is *caught up* once it has its peers' counts.
 // defines: state-8
 
 use std::thread::sleep;

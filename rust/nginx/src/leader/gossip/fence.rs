@@ -1,9 +1,7 @@
 //! Keeps a replaced driver from reading rows that its successor owns.
 //!
-//! The *driver* is the gossip thread. It reads the rows of the counter tables in shared memory, and
-//! announces their hits to peers. One nginx worker at a time holds the *lease* to run it. Each
-//! driver gets its tables through a `Fence`, which stops that reading as soon as the lease has been
-//! acquired again.
+//! Each driver gets its tables through a `Fence`, which stops it from reading them as soon as the
+//! lease has been acquired again.
 //!
 //! A driver outlives its lease if its worker stalls. If that driver announced a new row, the
 //! successor would find announced hits for a row that it has never seen. It would conclude that
@@ -12,8 +10,8 @@
 //!
 //! The hits in a zone that a reload has replaced belong to the successor too, because workers
 //! [relay](crate::reload::relay) them to the new zone. If both drivers announced such a hit, it
-//! would count twice whenever the two put it into different time buckets (epochs or slots), as
-//! after a change of rate. spec: pmp-17
+//! would count twice whenever the two put it into different intervals of time, as after a change of
+//! rate. spec: pmp-17
 
 use std::sync::Arc;
 

@@ -1,9 +1,7 @@
 //! Builds a driver's sources of peers from the settings.
 //!
-//! The *driver* is the gossip thread, which one nginx worker at a time runs under a lease. `gossip`
-//! calls this file whenever it starts a driver, as after a reload or a worker's crash. The new
-//! driver starts with the peers that its predecessor published in the first zone of shared memory
-//! (`lead`), so it need not wait for DNS or Kubernetes.
+//! The new driver starts with the peers that its predecessor published in the first zone of shared
+//! memory (`lead`), so it need not wait for DNS or Kubernetes.
 
 use std::net::SocketAddr;
 

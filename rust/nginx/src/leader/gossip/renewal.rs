@@ -1,10 +1,9 @@
 //! Renews the lease while its holder starts or stops a driver.
 //!
-//! The *lease* elects the one nginx worker that runs the *driver*, the library's gossip thread. It
-//! expires after a *term* of 500 ms, and the holder normally renews it in its polling loop.
-//! Starting or stopping a driver blocks that loop, and with many rules or little CPU can outlast a
-//! term. Workers would then take the lease from each other in turn, and none would replicate or
-//! save. So `gossip` wraps those steps in `keeping_lease`.
+//! The lease expires after 500 ms, and the holder normally renews it in its polling loop. Starting
+//! or stopping a driver blocks that loop, and with many rules or little CPU can outlast a term.
+//! Workers would then take the lease from each other in turn, and none would replicate or save. So
+//! `gossip` wraps those steps in `keeping_lease`.
 
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;

@@ -1,10 +1,8 @@
 //! Records when each rule last matched a request, which shows operators the rules that match
 //! nothing.
 //!
-//! A zone of shared memory has several copies of each rule's statistics, called *shards*, so that
-//! workers do not contend. A worker's shard is its number modulo the number of shards, which is a
-//! power of two. The time of the last match is one word in each shard. The request path writes that
-//! word only when the second has changed, and a status report takes the latest of all shards.
+//! The time of the last match is one word in each shard of the statistics. The request path writes
+//! that word only when the second has changed, and a status report takes the latest of all shards.
 
 use gabion_pipeline::activity::LAST_MATCH;
 use gabion_table::Mem;

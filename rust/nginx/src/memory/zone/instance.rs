@@ -2,20 +2,16 @@
 //! the rules, and the counts of waits for owners. These have one zone of a fixed name and size,
 //! which every reload keeps.
 //!
-//! The *lease* elects the worker that runs the gossip thread (the *driver*). The *session* numbers
-//! those drivers for the peers. *Readiness* says that a driver has received the peers' counts. The
-//! *generation* numbers the configurations that the master has described to older workers, whose
-//! queued requests must follow a reload. A reload can replace any zone of counters, so none of this
-//! can be kept there.
+//! The session numbers those drivers for the peers. *Readiness* says that a driver has received the
+//! peers' counts. The *generation* numbers the configurations that the master has described to
+//! older workers, whose queued requests must follow a reload. A reload can replace any zone of
+//! counters, so none of this can be kept there.
 //!
 //! Every `Zone` is attached to that memory. A zone that is not attached keeps the lease, the
 //! session and readiness in its own header, so those words have the same positions in both. The
 //! other words follow the header.
 //!
 //! Only a new counter secret resets readiness. spec: slt-14
-//!
-//! Under an exact rule, one member *owns* each key, and a request waits for that owner to grant it
-//! quota.
 
 #![cfg_attr(not(feature = "ngx-module"), allow(dead_code))] // only nginx maps that zone
 

@@ -4,9 +4,7 @@
 //! delays, and the board for the gossip status. Each section starts on a cache line of 8 words. A
 //! *shard* here is one copy of the statistics, which a worker chooses by its number.
 //!
-//! `Zone` calls this file for every such word, so all processes compute the same offsets. They are
-//! in 64-bit words from the start of the zone. The control state (*orders*) is each rule's reset
-//! generation and flag settings. An existing zone has its number of shards in its header.
+//! An existing zone has its number of shards in its header.
 
 use gabion_pipeline::stats::Counter;
 use gabion_table::Mem;

@@ -1,19 +1,14 @@
 //! Token buckets that delay requests: `gabion_limit_req` zones, and rules with `delay`.
 //!
-//! The phase handler in `ffi::limit_req` calls `Evaluator::limit_req` with the location's
-//! directives, each of which is a `Bucket`. Every zone is one rule of the catalog. The methods here
-//! add a *check* (a rule with the request's key) for each bucket, have the pipeline charge the
-//! checks, and turn the results (*findings*) into a rejection or a delay.
+//! Every zone is one rule of the catalog. The methods here have the pipeline charge a check for
+//! each bucket, and turn its findings into a rejection or a delay.
 //!
 //! A zone is decided as nginx's `limit_req` would: a request beyond the burst is rejected, and one
-//! within it may be delayed. The *excess* is nginx's measure of the requests ahead of this one.
+//! within it may be delayed.
 //!
 //! A dry run of `gabion_limit_req`, called a [`Trial`], charges its zones. If the target of a
 //! redirect enforces one of those zones, it judges that charge by its own burst and delay. So the
 //! request is limited, and still counts once.
-//!
-//! A *stage* is a group of limits that is decided together, before or after nginx's access checks.
-//! A request's `State` keeps each stage's results across internal redirects.
 
 use std::iter;
 use std::time::Instant;

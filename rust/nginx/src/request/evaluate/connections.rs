@@ -1,17 +1,8 @@
 //! Decides `gabion_limit_conn` as nginx's `limit_conn` does.
 //!
-//! Each directive is a [`Cap`] on the requests in flight under one key, and each such request holds
-//! a *slot*. If every cap has room and none can make the request wait, the slots are taken at once.
-//! Otherwise the request goes through the pipeline's life cycle, which handles queues, exact zones,
-//! bans and rejections.
-//!
-//! `ffi::limit_conn` calls `Evaluator::limit_conn`, and keeps the slots until the request ends.
-//! Each zone is one concurrency rule of the catalog, and a *check* is that rule with the request's
-//! key. A request that must wait is *parked*: nginx suspends it, and calls the handler again later.
-//!
-//! In an *exact* zone, the member that owns a key grants its slots. A *dry run* (or *trial*)
-//! reports a rejection or a wait, but lets the request pass. A *tenant* is a value of
-//! `queue_fair_by`, and a queue serves its tenants in turn.
+//! Each directive is a [`Cap`] on the requests in flight under one key. If every cap has room and
+//! none can make the request wait, the slots are taken at once. Otherwise the request goes through
+//! the pipeline's life cycle, which handles queues, exact zones, bans and rejections.
 
 use gabion_pipeline::clients::Client;
 use gabion_pipeline::lifecycle::{self, Decided, First, Present};

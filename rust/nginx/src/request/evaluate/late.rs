@@ -1,13 +1,10 @@
 //! Charges a request once its status and its cost are known.
 //!
-//! `ffi::outcome` calls `respond` when the status is known, and `finish` when the request ends. The
-//! pipeline's *life cycle*, which tracks an admitted request, does the charging and asks this file
-//! for each rule's cost.
+//! The pipeline's life cycle does the charging, and asks this file for each rule's cost.
 //!
-//! A cost is usually the one variable of `cost=`. Otherwise it is the rule's *price* from the rules
-//! file: a sum of attributes (*amounts*), each multiplied by a *weight*. If internal redirects have
-//! led the request through several upstreams, their costs are added up, as
-//! [`crate::request::reported`] describes.
+//! A cost is usually the one variable of `cost=`. Otherwise it is the rule's price from the rules
+//! file. If internal redirects have led the request through several upstreams, their costs are
+//! added up, as [`crate::request::reported`] describes.
 
 use gabion_pipeline::lifecycle::{Charging, Lifecycle};
 use gabion_pipeline::stats::Counter;

@@ -7,10 +7,8 @@
 //! - A rule that the target only inherits is *replaced* if an earlier location overrode that
 //!   directive and charged the request under its own rules.
 //!
-//! The *directives* are `gabion_limit`, which names rules, and `gabion_domain`, which selects a
-//! group of them. `Origins` say at which level of the configuration a location's directives were
-//! written. An *outcome* is the statistic that a rule counted for the request: its verdict, or the
-//! reason why it was skipped.
+//! An *outcome* is the statistic that a rule counted for the request: its verdict, or the reason
+//! why it was skipped.
 
 use std::hint::cold_path;
 use std::iter;

@@ -1,20 +1,15 @@
 //! Decides a location's rules with [`Batch::run`], and continues with a request that needs more.
 //!
-//! The handlers in `ffi::rules` and `ffi::limit_req` call this file. A decision has three steps.
-//! *Selection* finds the rules that apply, and makes a *check* of each rule and its key. The
-//! *charge* tests and adds to the counters in shared memory (the *zones*). The *report* counts each
-//! result (*finding*) in the statistics. A *sole* rule is a location's only rule, which needs no
-//! selection.
+//! A decision has three steps. *Selection* finds the rules that apply, and makes a check of each
+//! rule and its key. The *charge* tests and adds to the counters in shared memory (the zones). The
+//! *report* counts each result (finding) in the statistics. A *sole* rule is a location's only
+//! rule, which needs no selection.
 //!
 //! The `run_` methods are the request path, and are inlined into their callers. They admit a
 //! request whose rules only count. Any other request comes back as [`Unfinished`], either before or
 //! after its charge. [`Evaluator::finish_rules`] then handles redirects, costs, waits and denials
 //! out of line, which keeps that code out of the CPU's caches. A selection that is marked as *rare*
 //! always stops before the charge.
-//!
-//! An *outcome* is the statistic that one rule counts for the request. A request that needs a *life
-//! cycle* (`scope.flight`) may wait for a queue or for its key's owner, or holds something until it
-//! ends. A *pass* says which of the location's rules are decided now.
 
 use std::cell::Cell;
 use std::hint::cold_path;

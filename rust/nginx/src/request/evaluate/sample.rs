@@ -1,7 +1,4 @@
 //! Passes decisions to the shared [`Recorder`], and formats nginx's keys for it.
-//!
-//! The evaluator calls `start_sample` before each decision and `finish_sample` after it. Everything
-//! else here is off the request's fast path.
 
 use std::hint::cold_path;
 use std::time::Instant;

@@ -1,13 +1,11 @@
 //! Reads the values that rules need from nginx's variables, and only when a rule needs them.
 //!
 //! This is the first step of a decision. `Evaluator::select` offers the location's rules to the
-//! pipeline's `Selector`, which hashes each key and adds a *check* (a rule with its key) for every
-//! rule that applies. A key is a list of *entries*, each a name and a value. A rule that does not
+//! pipeline's `Selector`, which adds a check for every rule that applies. A rule that does not
 //! apply is skipped with a reason, for the statistics.
 //!
-//! A rule gets its key in one of two ways. A `gabion_limit_rule` has *bindings*, each a template of
-//! its own. A rule with `match: request` reads *attributes*, which all rules of a policy share, and
-//! which are numbered by *slot*.
+//! A rule gets its key in one of two ways. A `gabion_limit_rule` has bindings, each a template of
+//! its own. A rule with `match: request` reads attributes, which all rules of a policy share.
 //!
 //! The last methods find the client's address, by which a network can be banned or exempt. Such a
 //! client is *held*. spec: ban-18

@@ -1,11 +1,9 @@
 //! Reads release 0.4's record of former customers from its state files, so that usage exports stay
 //! complete. spec: use-12
 //!
-//! Customers are the entries of a *lookup*, which is a list of keys with values. Counters have only
-//! hashes, so an export needs a record of the entries that have left the list. This release records
-//! a *name* (the entry and a time) for each customer that it counts. Release 0.4 instead records a
-//! *departure* when a key leaves a list, in a *register*, which is a small record that gossip
-//! replicates.
+//! Counters have only hashes, so an export needs a record of the entries that have left a lookup's
+//! list. This release records a name (the entry and a time) for each customer that it counts.
+//! Release 0.4 instead records a *departure* in a register when a key leaves a list.
 //!
 //! Each departure is read as a name. A register's text is the encrypted entry, unless its writer
 //! *withholds* the text because it may be a credential.

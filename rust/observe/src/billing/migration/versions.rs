@@ -1,16 +1,15 @@
 //! Reports the one gap in usage exports that an upgrade from release 0.4 can leave. spec: use-13
 //!
-//! An export lists the hits of the customers in a lookup's list. For customers who have left the
-//! list, it needs the *names* that requests record. Release 0.4 counts without recording names.
-//! After the upgrade, a *sweep* names the entries of the list that have usage. But if the list has
-//! changed between the last member of release 0.4 and the first sweep, nobody can name the keys
-//! that have left. That version of the list is then *unseen*, and exports report a gap.
+//! For customers who have left the list, it needs the names that requests record. Release 0.4
+//! counts without recording names. After the upgrade, a sweep names the entries of the list that
+//! have usage. But if the list has changed between the last member of release 0.4 and the first
+//! sweep, nobody can name the keys that have left. That version of the list is then *unseen*, and
+//! exports report a gap.
 //!
-//! A version is identified by the digest of its entries. Release 0.4 has a *register* (a pair of
-//! numbers that gossip replicates, of which the greater wins) with the latest version, and a
-//! register for each unseen version. This release keeps the latest version current, or it would
-//! take a later change of the list for an unseen version. It also writes a copy of that register.
-//! If the two differ, release 0.4 has written last.
+//! A version is identified by the digest of its entries. Release 0.4 has a register with the latest
+//! version, and a register for each unseen version. This release keeps the latest version current,
+//! or it would take a later change of the list for an unseen version. It also writes a copy of that
+//! register. If the two differ, release 0.4 has written last.
 //!
 //! A sweep at a member that has the unseen version clears its record.
 

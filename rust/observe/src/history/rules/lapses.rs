@@ -1,11 +1,10 @@
-//! Stores *lapses*: the spans of time whose hits may be missing from the counts. A usage export,
-//! which reports each customer's hits for invoices, reads them to say where it is incomplete.
-//! spec: use-14
+//! Stores the lapses of billing: the spans of time whose hits may be missing from the counts. A
+//! usage export reads them to say where it is incomplete. spec: use-14
 //!
 //! Each cause of lapses has a slot of 16 atomic words in [`RuleNotes`], which processes share. A
-//! *miss* is noted there when a request has found no entry in a lookup (a list of customers)
-//! because the list was incomplete. The gossip thread takes the misses, merges them with the lapses
-//! of its peers, and writes back the spans of time that exports read.
+//! *miss* is noted there when a request has found no entry in a lookup because the list was
+//! incomplete. The gossip thread takes the misses, merges them with the lapses of its peers, and
+//! writes back the spans of time that exports read.
 
 use std::ops::{Range, RangeInclusive};
 
