@@ -267,6 +267,10 @@ fn option_of<'t>(
         let message = format!("{setting} is {first} already; keep one of them");
         return Err(word.fault(setting, message, None));
     }
+    // Each word is read by itself first, so that the page can mark every invalid word at once.
+    if let Err(error) = RuleConfig::from_options(&[(setting, value)]) {
+        return Err(word.fault(setting, error.message, None));
+    }
     Ok((setting, value))
 }
 
