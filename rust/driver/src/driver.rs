@@ -1,9 +1,9 @@
 //! Starts the gossip thread, supervises its loop and provides the handle to it.
 //!
-//! Each iteration of its loop, called a *turn*, moves counts between the counter table, the node
-//! and the UDP socket. The program that embeds the limiter (the adapter) calls `spawn` once, and
-//! keeps the `DriverHandle`. The handle reaches the loop in two ways: settings and status go
-//! through `Shared`, and commands that need an answer go through a channel.
+//! Each turn of its loop moves counts between the counter table, the node and the UDP socket. The
+//! program that embeds the limiter (the adapter) calls `spawn` once, and keeps the `DriverHandle`.
+//! The handle reaches the loop in two ways: settings and status go through `Shared`, and commands
+//! that need an answer go through a channel.
 //!
 //! A panic in the loop does not reach the caller: the loop restarts with a higher *session* number,
 //! which tells the peers that the node's sequence numbers start over.

@@ -4,10 +4,9 @@
 //! (the proxy module or server that has the request) *parks* the request: it suspends the request
 //! under a number, the *ticket*, and queues a command through [`ExactLink`].
 //!
-//! In each iteration of the loop, a *turn*, [`Exact`] passes the commands to [`Grants`], which asks
-//! the owners through the node, and itself grants the keys that this member owns. Their decisions,
-//! the *rulings*, go to the adapter's callback with the ticket, and the adapter resumes the
-//! request.
+//! In each turn, [`Exact`] passes the commands to [`Grants`], which asks the owners through the
+//! node, and itself grants the keys that this member owns. Their decisions, the *rulings*, go to
+//! the adapter's callback with the ticket, and the adapter resumes the request.
 //!
 //! Concurrency limits use the same queues. A *slot* is what a request in flight holds under such a
 //! limit, and a *lease* is the slots of one request under an id that a caller of gabiond releases.

@@ -1,8 +1,8 @@
 //! The limits and timings of the driver, which is the thread that gossips a member's counts.
 //!
 //! The driver's loop polls the counter table for new hits, and feeds them and the datagrams of
-//! peers to the node. One iteration of the loop is a *turn*. Each kind of work has a budget per
-//! turn, so that a flood of one kind cannot starve the others.
+//! peers to the node. Each kind of work has a budget per turn, so that a flood of one kind cannot
+//! starve the others.
 //!
 //! Names with `COMMANDS` concern an operator's control commands, such as resets. Names with
 //! `STAND_IN` concern the *fallback port*, which the kernel chooses while another process holds the

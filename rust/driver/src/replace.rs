@@ -2,7 +2,7 @@
 //!
 //! The thread, the socket and the gossip state all stay, so peers see no restart. The reloading
 //! thread sends requests through a [`Replacer`], and the driver's loop takes them from the
-//! [`ReloadReceiver`] between two of its iterations, which are called *turns*.
+//! [`ReloadReceiver`] between two turns.
 //!
 //! The caller copies the counts to the new table itself, in one of two ways:
 //!

@@ -433,7 +433,9 @@ fn a_control_command_applies_locally_on_return_and_then_on_peers() {
     introduce(&[&a, &b]);
     let generation = block(a.driver.raise_generation(5)).unwrap();
     assert_eq!(now(0).era(), generation);
-    until_true("the other has the generation", || now(1).era() == generation);
+    until_true("the other has the generation", || {
+        now(1).era() == generation
+    });
     assert_eq!(
         block(b.driver.raise_generation(5)).unwrap(),
         generation.max(now(1).era())

@@ -5,10 +5,10 @@
 //! totals back to the table. The adapter, such as the nginx module or gabiond, decides requests
 //! from that table on other threads.
 //!
-//! One iteration is a *turn*. It executes the operator's commands, receives datagrams, runs the
-//! pump, serves the state file, exact limits and surveys, runs the node's timers and sends frames.
-//! Each step has a fixed budget, so that none starves the others. Socket errors do not end the
-//! loop, and frames that do not fit in the kernel's buffer are kept until they do.
+//! A turn executes the operator's commands, receives datagrams, runs the pump, serves the state
+//! file, exact limits and surveys, runs the node's timers and sends frames. Each step has a fixed
+//! budget, so that none starves the others. Socket errors do not end the loop, and frames that do
+//! not fit in the kernel's buffer are kept until they do.
 //!
 //! Several steps serve features that live in other modules:
 //!

@@ -5,8 +5,8 @@
 //! grows with links, limiters and recently active origins, not with keys.
 //!
 //! Below, L is a limiter's limit or burst, and n is the number of members, including this one. The
-//! *floor* is the minimum interval between send rounds. A *turn* is one iteration of the loop that
-//! drives the node. The *heartbeat* is the longest that a non-urgent update waits.
+//! *floor* is the minimum interval between send rounds. The *heartbeat* is the longest that a
+//! non-urgent update waits.
 //!
 //! Further terms:
 //!

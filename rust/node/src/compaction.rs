@@ -6,8 +6,7 @@
 //! conditions are cautious:
 //!
 //! - Only the longest-running member retires origins. It must reach every listed peer, and have no
-//!   repair running. (A *repair* fetches counts that are missing here.) The node checks these
-//!   conditions before it asks the [`Compactor`].
+//!   repair running. The node checks these conditions before it asks the [`Compactor`].
 //! - The origin's counts must have been unchanged for 3 s, or for 10 minutes on a gossiping member
 //!   without peers.
 //! - A peer that vanished without a leave message or a successor at its address is *protected* for

@@ -14,7 +14,9 @@
 //! while its member sends the owner an *ask* for each claim. The owner answers with a *grant* if
 //! the hits that have been charged and granted leave room. The member then decides the request,
 //! charges its own counter, and *releases* the grant together with the new count. A claim that gets
-//! no answer in time is decided from local counts, which is called a *lapse*.
+//! no answer in time is decided from local counts, which is called a *lapse*. A claim can also be
+//! for a *slot*, which a request in flight holds under a concurrency limit, or for a *reservation*,
+//! which holds an estimate of its cost until the real cost is known.
 //!
 //! - `roster` finds each key's owner, and makes sure that only one member answers for it.
 //! - `asker` is the asking side, which collects a ruling for each claim of a request.

@@ -4,9 +4,8 @@
 //! member that counted them). Repair takes three steps:
 //!
 //! 1. Members announce digests: the row count and hash of one origin's counts in one epoch group,
-//!    the part of the store for one limiter and epoch (`digest`). With forwarding, in which rows
-//!    travel through random peers, they announce *whole* digests, which cover all origins
-//!    (`entropy`).
+//!    the part of the store for one limiter and epoch (`digest`). With forwarding, they announce
+//!    *whole* digests, which cover all origins (`entropy`).
 //! 2. A member whose own digest differs queues a *repair* (`queue`). It splits the keys into
 //!    partitions of about 64 rows, and sends the peer its sum of row hashes for each partition.
 //! 3. The peer queues that request as a *job*, and replies with the rows of the partitions whose

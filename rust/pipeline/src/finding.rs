@@ -1,9 +1,9 @@
 //! Interprets the verdicts of a decision.
 //!
-//! A *check* is one rule that applies to a request, and its *charge* holds the counter table's
-//! verdict on it. A [`Finding`] pairs the two, and says what the verdict counts as in headers and
-//! statistics. A request can meet several rules, but its response describes only one. A [`Summary`]
-//! picks that finding: the *tightest*, which constrains the client most.
+//! A check's *charge* holds the counter table's verdict on it. A [`Finding`] pairs the two, and
+//! says what the verdict counts as in headers and statistics. A request can meet several rules, but
+//! its response describes only one. A [`Summary`] picks that finding: the *tightest*, which
+//! constrains the client most.
 //!
 //! Adapters get both types from a decision or a preview. A check that *fails open* was admitted
 //! without being counted, for example because the table was full.

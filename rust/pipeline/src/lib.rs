@@ -13,7 +13,7 @@
 //! - `bans` denies banned keys.
 //! - `scaled` converts token buckets with *tiers*, whose rate depends on the request.
 //! - `metered` allows for refunds, for limits beyond 32 bits, and for what requests hold while they
-//!   run: concurrency *slots*, and *reservations* of an estimated cost.
+//!   run: concurrency *slots*, and *reservations*, which are slots that weigh an estimated cost.
 //! - `charge` calls the table.
 //!
 //! An adapter supplies its configuration as [`Rules`] and its memory as a [`Store`]. Nothing here

@@ -24,9 +24,9 @@
 //! grants to their owners. A request that leaves at any other point is
 //! [abandoned](Lifecycle::abandon). spec: exa-7, slt-8, pol-16
 //!
-//! Each step gets a `Host`, which has the adapter's present rules and counters. A *batch* has one
-//! *check* for each rule that applies to the request. A *late charge* is made after the response,
-//! and never denies. A claim's *ending* tells its owner whether the granted hits were charged.
+//! Each step gets a `Host`, which has the adapter's present rules and counters. A *batch* has the
+//! checks of one request. A *late charge* is made after the response, and never denies. A claim's
+//! *ending* tells its owner whether the granted hits were charged.
 
 mod claims;
 mod delay;

@@ -2,8 +2,8 @@
 //!
 //! Either can be for one key of a rule, or for a network, and both are stored in `DeniedKeys`. The
 //! ban or exemption of a network applies under every rule that a request from that network meets,
-//! so each *check* (one such rule) also looks up the address of the request's *client*. If the key
-//! is banned and the client exempt, or the reverse, the ban wins.
+//! so each check also looks up the address of the request's *client*. If the key is banned and the
+//! client exempt, or the reverse, the ban wins.
 //!
 //! This module only changes a [`Check`] before its decision. A banned check gets
 //! [`Standing::Banned`], and [`crate::bans`] denies it. An exempt check is never denied: a window

@@ -1,11 +1,10 @@
 //! Applies the prices of rules to checks, and counts how reservations were settled.
 //!
-//! A *check* is one rule that applies to a request, and its *hits* are what the request counts as.
-//! By default the adapter sets the hits, but a rule can compute them from the request's attributes,
-//! for example from the tokens of an LLM call. A rule can have two such prices. Its `estimate` is
-//! what a request reserves while it runs, and its `cost` is what the request is charged.
-//! [`gabion_rule::price`] computes them. Selection calls `Check::price`, and the adapter calls
-//! `late_cost` when a request with a reservation has ended.
+//! A check's *hits* are what the request counts as. By default the adapter sets the hits, but a
+//! rule can compute them from the request's attributes, for example from the tokens of an LLM call.
+//! A rule can have two such prices. Its `estimate` is what a request reserves while it runs, and
+//! its `cost` is what the request is charged. [`gabion_rule::price`] computes them. Selection calls
+//! `Check::price`, and the adapter calls `late_cost` when a request with a reservation has ended.
 //!
 //! # The sum
 //!

@@ -5,11 +5,10 @@
 //! 1,000 parts, a hit takes 100 for a key with a burst of 10, and 10 for a key with ten times that
 //! rate and burst. spec: pol-24
 //!
-//! Every decision on the slow path passes through [`run`], with one *check* for each rule that
-//! applies to the request. It converts hits to parts, has [`metered::run`] decide, and converts the
-//! readings back to hits. A debt in parts means nothing at another rate, so each rate (*plan*) that
-//! a key has had lately has a row of its own in the table, which [`Plans`] finds and keeps up to
-//! date.
+//! Every decision on the slow path passes through [`run`]. It converts hits to parts, has
+//! [`metered::run`] decide, and converts the readings back to hits. A debt in parts means nothing
+//! at another rate, so each rate (*plan*) that a key has had lately has a row of its own in the
+//! table, which [`Plans`] finds and keeps up to date.
 
 mod plans;
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! The crate's bounds and tunables. Names end in their unit.
 //!
 //! The pump moves counts between the counter table, which has one row per key, and the gossip node.
-//! A *turn* is one run of it. A turn reads the rows that requests have changed (*dirty* rows), and
-//! takes the node's *effects*, which are mostly new totals of the other members. The budgets here
-//! keep each turn short, since the same thread serves the gossip socket.
+//! A turn reads the rows that requests have changed (*dirty* rows), and takes the node's *effects*,
+//! which are mostly new totals of the other members. The budgets here keep each turn short, since
+//! the same thread serves the gossip socket.
 
 /// A millisecond, in nanoseconds.
 pub(crate) const MS: u64 = 1_000_000;

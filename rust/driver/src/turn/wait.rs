@@ -1,4 +1,4 @@
-//! Sleeps between the iterations (*turns*) of the gossip loop.
+//! Sleeps between the turns of the gossip loop.
 //!
 //! The loop's pump finds new hits by polling the counter table. The loop sleeps until the next poll
 //! or the next deadline of the node, unless a datagram or another thread ends the sleep. There are

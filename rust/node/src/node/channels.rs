@@ -7,8 +7,8 @@
 //! [`Node::poll_channels`] for those that arrive. Members are named by *member id*, a hash of node
 //! id and incarnation.
 //!
-//! A link has a channel while it is up, both ends have exact rules or *slots* (limits on requests
-//! in flight), and they share the secret that counter keys are hashed with.
+//! A link has a channel while it is up, both ends have exact rules or slots, and they share the
+//! secret that counter keys are hashed with.
 //!
 //! A channel is *open* once the peer has answered. If the peer then acknowledges nothing for 250
 //! ms, it is *silent*: this member gives up on it, and its keys move to other owners.

@@ -1,5 +1,4 @@
-//! Packs a queued request's tenant and priority into the id of its *ask*, the message that requests
-//! quota from a key's owner. spec: que-13
+//! Packs a queued request's tenant and priority into the id of its ask. spec: que-13
 //!
 //! Under an exact limit, one member *owns* each key and grants its quota. A *tenant* is a group of
 //! requests, such as one customer's, and the owner serves the tenants of a queue in turn.

@@ -5,12 +5,11 @@
 //! any member waits here (is *parked*) until the owners of all its keys have ruled. The adapter
 //! then admits or denies it.
 //!
-//! A *claim* is a request's need for hits on one counter. An *ask* is the message that requests
-//! them from the counter's owner. The owner grants it, denies it, or reports the limit as *full*:
-//! only grants to other requests are in the way, and it will answer when those end. The adapter
-//! later ends each claim, and the asker *releases* the grant with the hits that were charged. A
-//! claim is for quota or for a *slot*, which a request in flight holds under a concurrency limit.
-//! Its `hold` says how long its grant lasts. spec: exa-7, exa-8
+//! The asker sends each claim to the counter's owner as an ask. The owner grants it, denies it, or
+//! reports the limit as *full*: only grants to other requests are in the way, and it will answer
+//! when those end. The adapter later ends each claim, and the asker *releases* the grant with the
+//! hits that were charged. A claim is for quota or for a slot. Its `hold` says how long its grant
+//! lasts. spec: exa-7, exa-8
 //!
 //! # Avoiding deadlock
 //!

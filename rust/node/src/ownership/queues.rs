@@ -2,10 +2,9 @@
 //!
 //! A rule with a queue lets a request wait instead of being denied. It waits for a *slot* under a
 //! concurrency limit, or for quota under a rate. Each key has an *owner*, the one member that
-//! grants both, so that waiters at all members are served in one order. A *claim* is a request's
-//! need on one counter, an *ask* is the message that takes it to the owner, and a *tenant* is a
-//! group of requests with the same value of `fair_by`. The *exact timeout* is the range of time for
-//! which a request waits for an owner's answer.
+//! grants both, so that waiters at all members are served in one order. A *tenant* is a group of
+//! requests with the same value of `fair_by`. The *exact timeout* is the range of time for which a
+//! request waits for an owner's answer.
 //!
 //! A waiter joins the [`Line`] of its key and limit, and sends an ask to the key's owner. The owner
 //! serves tenants and members in turn, and its grant is the waiter's *turn*. A request first gets a

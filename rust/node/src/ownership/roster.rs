@@ -1,8 +1,8 @@
 //! Finds the owner of a key, and makes sure that only one member answers for it.
 //!
-//! Under an exact limit, a key's *owner* is the member that grants the key's quota to all others.
-//! There is no election: each member computes the owner from what its peers have announced over
-//! their *channels*, the reliable message streams between members.
+//! Each key under an exact limit has one owner. There is no election: each member computes the
+//! owner from what its peers have announced over their *channels*, the reliable message streams
+//! between members.
 //!
 //! A member's *view* is the set of members that it takes for owners. It asks the member of its view
 //! that ranks highest for the key, by rendezvous hashing, so a change of members moves only that

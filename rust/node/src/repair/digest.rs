@@ -15,9 +15,9 @@
 //!   lately, so the lowest holder does the work, and holders that disagree still find out.
 //!   spec: rep-10
 //!
-//! A member that uses *forwarding*, in which rows travel through random peers, sends none of these,
-//! because its whole digests (see `entropy`) cover every origin. Nor does it announce unreachable
-//! peers, because forwarded updates route around broken links.
+//! A member that uses forwarding sends none of these, because its whole digests (see `entropy`)
+//! cover every origin. Nor does it announce unreachable peers, because forwarded updates route
+//! around broken links.
 //!
 //! An epoch is *lasting* if it is needed for longer than one keepalive interval. Other epochs would
 //! be over before a repair could help, so their digests are neither sent nor compared.

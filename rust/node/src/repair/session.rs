@@ -1,8 +1,7 @@
 //! Adds repair traffic to a link's frames, and resets a link's repair state when the link changes.
 //!
 //! Repair recovers lost rows. Members announce hashes of their counts (digests), a member whose
-//! digest differs sends a request, and the peer replies with the rows. A *whole* digest covers all
-//! origins, and is used when members forward rows through random peers.
+//! digest differs sends a request, and the peer replies with the rows.
 //!
 //! A frame is first collected in a [`Plan`], which tracks the space that is left. Each `plan_*`
 //! method adds one kind of content:

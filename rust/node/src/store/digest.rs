@@ -11,9 +11,8 @@
 //! origins. spec: wire-82
 //!
 //! A cell holds one key's counts, with those of remote origins in a linked list (its *chain*) of
-//! *chunks*, which have two places each. *Forwarding* is the mode in which rows travel through
-//! random peers, so that one message has the counts of many origins, which `raise_many` merges in
-//! one pass.
+//! *chunks*, which have two places each. With forwarding, one message has the counts of many
+//! origins, which `raise_many` merges in one pass.
 
 use gabion_wire::{Origin, origin_weight, partition_of, row_digest};
 

@@ -1,10 +1,9 @@
 //! Tracks the claims of one request, from the ask to the return of each grant.
 //!
-//! Under an exact rule or a queue, one member (the key's *owner*) grants the key's quota to all
-//! others. A *claim* is what a request asks of that owner, which answers with a [`Ruling`]. If it
-//! does not answer in time, the claim *lapses*, and local counts decide. Every claim finally gets
-//! an [`Ending`], which tells the owner whether its hits were charged. A request's `Lifecycle`
-//! keeps these steps in `Claims`, and the adapter passes the endings to the driver.
+//! Under an exact rule or a queue, the key's owner answers each claim with a [`Ruling`]. If it does
+//! not answer in time, the claim *lapses*, and local counts decide. Every claim finally gets an
+//! [`Ending`], which tells the owner whether its hits were charged. A request's `Lifecycle` keeps
+//! these steps in `Claims`, and the adapter passes the endings to the driver.
 //!
 //! A rule that charges by the response's status, such as one for failed logins, charges nothing
 //! while its requests (*attempts*) run. The owner limits them by its grants. Without the owner, the

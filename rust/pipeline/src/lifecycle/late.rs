@@ -12,10 +12,9 @@
 //!
 //! # Reservations
 //!
-//! A *slot* is a weight that a request holds on a key while it runs, and a reservation is a slot
-//! whose weight is the request's estimated cost. It fits if the hits used, the weight held and the
-//! estimate (at least 1) are within the limit. Under a limit of 10,000 with 5,000 used and 2,000
-//! held, an estimate of 3,000 fits and one of 3,001 does not.
+//! A reservation is a slot whose weight is the request's estimated cost. It fits if the hits used,
+//! the weight held and the estimate (at least 1) are within the limit. Under a limit of 10,000 with
+//! 5,000 used and 2,000 held, an estimate of 3,000 fits and one of 3,001 does not.
 //!
 //! Settling charges the cost to the rule's counter, whatever its size, and only then releases the
 //! slot, so other requests always see one of the two. Without a cost it charges the estimate. If

@@ -1,9 +1,9 @@
 //! Finds the checks that have a queue, takes their slots, and counts their waits.
 //!
-//! A *check* is one rule that applies to a request. A rule with a queue lets the request wait
-//! instead of denying it. The request waits either for a concurrency *slot*, which this module
-//! handles, or for the quota of a rate, which the module `quota` handles. The module `waiting`
-//! calls both in the right order. The queues themselves are in the gossip thread.
+//! A rule with a queue lets the request wait instead of denying it. The request waits either for a
+//! concurrency *slot*, which this module handles, or for the quota of a rate, which the module
+//! `quota` handles. The module `waiting` calls both in the right order. The queues themselves are
+//! in the gossip thread.
 //!
 //! A decision that found a key's slots full would have to deny. So the slots of rules with a queue
 //! are taken before the decision, and their checks are marked as *seated*, which makes the decision

@@ -2,8 +2,8 @@
 //!
 //! A dry run never makes a request wait, but it should report what enforcing the rule would do. A
 //! request over the limit either *would wait*, and is then counted as allowed, or would be denied.
-//! `rehearse` runs just before the decision, and marks each *check* (a rule that applies to the
-//! request) so that the decision gives that result.
+//! `rehearse` runs just before the decision, and marks each check so that the decision gives that
+//! result.
 //!
 //! - Under a concurrency rule, a request that finds no free slot takes one anyway, so the slots
 //!   beyond the limit stand for the waiters. Each member has its own queue, whose length is taken

@@ -1,9 +1,9 @@
 //! A compact form of the [`Lifecycle`] of a request with one slot or reservation.
 //!
-//! A life cycle records what an admitted request holds until it ends: a *slot* of a concurrency
-//! limit, or a *reservation* of its estimated cost. gabiond keeps one for each request in flight,
-//! until the caller reports the request's end. There can be a million of them, and most hold just
-//! one thing. [`Single::of`] packs such a life cycle, and `From` restores it when the request ends.
+//! A life cycle records what an admitted request holds until it ends: a slot or a reservation.
+//! gabiond keeps one for each request in flight, until the caller reports the request's end. There
+//! can be a million of them, and most hold just one thing. [`Single::of`] packs such a life cycle,
+//! and `From` restores it when the request ends.
 
 use gabion_rule::in_flight::Part;
 use gabion_rule::own_limits::Plan;

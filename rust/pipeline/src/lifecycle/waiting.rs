@@ -17,10 +17,8 @@
 //! Waiters are recalled when their rules or limits may have changed, so that the adapter selects
 //! their rules again. A claim *lapses* if its owner does not answer, and local counts then decide.
 //!
-//! A `Batch` has one *check* for each rule that applies to the request. A claim's `Place` is the
-//! queue in which it waits. A claim with `Hold::Confirm` goes to no owner: the driver judges it,
-//! once the peers have confirmed which slots they hold. A *reservation* is a slot that weighs a
-//! request's estimated cost.
+//! A claim's `Place` is the queue in which it waits. A claim with `Hold::Confirm` goes to no owner:
+//! the driver judges it, once the peers have confirmed which slots they hold.
 // defines: que-1
 
 use gabion_admit::Outcome;

@@ -1,13 +1,12 @@
 //! Keeps a token bucket's debt over a change to wider intervals, as after a reload to a lower rate.
 //!
-//! Members compute a bucket's *debt* (the tokens spent and not yet refilled) by *replaying* a
-//! history of all their hits. That history is kept in 16 intervals, whose width follows the time
-//! that the bucket takes to refill. After a change to a lower rate, the narrow intervals that
-//! caused a debt expire long before it is paid. A *checkpoint* (a recorded lower bound on the debt)
-//! can replace them, but is not enough. A checkpoint belongs to an interval, and a replay applies
-//! it after all hits of that interval, by taking the greater of the two debts. So further hits in
-//! the same interval do not add to it, and would be free for as long as the new, wide interval
-//! lasts.
+//! Members compute a bucket's debt by replaying a history of all their hits. That history is kept
+//! in 16 intervals, whose width follows the time that the bucket takes to refill. After a change to
+//! a lower rate, the narrow intervals that caused a debt expire long before it is paid. A
+//! *checkpoint* (a recorded lower bound on the debt) can replace them, but is not enough. A
+//! checkpoint belongs to an interval, and a replay applies it after all hits of that interval, by
+//! taking the greater of the two debts. So further hits in the same interval do not add to it, and
+//! would be free for as long as the new, wide interval lasts.
 //!
 //! So each member remembers such a debt as a [`Carry`], and adds the hits of the current wide
 //! interval to it. A second after that interval has ended, when those hits have replicated, it
@@ -18,9 +17,9 @@
 //! one hit an hour. The carry keeps the 100 after those intervals have gone, and 5 further hits
 //! make 105. Each replay of a key reads its carry with `debt_ticks`, and then calls `update`.
 //!
-//! Debts are in *ticks* of the bucket's clock, and one hit is `1 << tick_shift` ticks. A `tat` is
-//! the number of ticks from now until the bucket is full again. `replay.ticks` converts a time to
-//! ticks from now, whereas `replay.plan.ticks` gives the absolute reading of the bucket's clock.
+//! A `tat` is the number of ticks from now until the bucket is full again. `replay.ticks` converts
+//! a time to ticks from now, whereas `replay.plan.ticks` gives the absolute reading of the bucket's
+//! clock.
 //!
 //! A `counter` is a rule and a key. A `Replay` has the bucket's settings and the present time, and
 //! its `series` has the width and rate of the intervals that this member writes. An interval is

@@ -1,9 +1,9 @@
 //! Replays one token bucket key's history into its row, and writes the checkpoints that the history
 //! needs.
 //!
-//! Requests decide by the *debt* (tokens spent and not yet refilled) in a key's row of the counter
-//! table. To include the hits of other members, the gossip thread *replays* the key's history
-//! whenever the row or the history has changed: it recomputes the debt, and raises the row to it.
+//! Requests decide by the debt in a key's row of the counter table. To include the hits of other
+//! members, the gossip thread *replays* the key's history whenever the row or the history has
+//! changed: it recomputes the debt, and raises the row to it.
 //!
 //! The history is all members' hits, grouped in intervals, of which 16 are kept. Local hits join it
 //! when they are announced to the gossip node. A *checkpoint* is a further record, a lower bound on
@@ -16,8 +16,7 @@
 //! - when a lower rate has made the intervals wider ([`Buckets::carry_debt`]), and
 //! - when a key begins a new plan with the debt of its old one ([`Buckets::absorb_seed`]).
 //!
-//! Debts are in *ticks* of the bucket's clock, and a `tat` is the number of ticks from now until
-//! the bucket is full again.
+//! A `tat` is the number of ticks from now until the bucket is full again.
 //!
 //! *Refunds* are hits that are given back. They are recorded under a second key, `key.refunds()`,
 //! and `gather` subtracts them. Every replay subtracts them from checkpoints too, so a debt that

@@ -1,10 +1,9 @@
 //! Skips the replay of a token bucket whose own latest hits explain its debt.
 //!
-//! A key's *debt* is the tokens that it has spent and that have not refilled, and requests keep it
-//! in the key's row of the counter table. After local hits, the gossip thread announces them to the
-//! gossip node, and normally *replays* the key: it computes the debt from all members' hits, and
-//! records a *checkpoint* if the row owes more. That is costly, since it looks the key up in every
-//! interval of the history.
+//! Requests keep a key's debt in its row of the counter table. After local hits, the gossip thread
+//! announces them to the gossip node, and normally *replays* the key: it computes the debt from all
+//! members' hits, and records a *checkpoint* if the row owes more. That is costly, since it looks
+//! the key up in every interval of the history.
 //!
 //! Most rows belong to a client within its rate, whose only debt is from the hits that it has just
 //! made. For such a *lone* row, a replay would change nothing.

@@ -19,8 +19,8 @@
 //! Each rebuild has a number, which the table records. The bases are saved under that number with
 //! the node's state, for the next pump (spec: pmp-16).
 //!
-//! A token bucket has a history of hits per interval of time instead, from which a *replay*
-//! computes its debt.
+//! A token bucket has a history of hits per interval of time instead, from which a replay computes
+//! its debt.
 // defines: ord-13
 
 use gabion_node::{Base, Interval, Node, Now};

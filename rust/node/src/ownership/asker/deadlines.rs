@@ -1,10 +1,9 @@
 //! Ends the waits of parked requests whose owners have not ruled in time.
 //!
-//! Under an exact limit, a request is *parked* while its member asks each key's *owner*, the member
-//! that grants that key's quota. The request has a *claim* on each counter. An owner can be slow or
-//! dead, so every wait has a deadline, which `Asker::expire` enforces. The owner reports a limit as
-//! *full* if only grants to other requests are in the way. *Slots* and *reservations* are quota
-//! that requests in flight hold.
+//! Under an exact limit, a request is parked while its member asks each key's owner. The request
+//! has a *claim* on each counter. An owner can be slow or dead, so every wait has a deadline, which
+//! `Asker::expire` enforces. The owner reports a limit as *full* if only grants to other requests
+//! are in the way.
 //!
 //! A request usually waits for the timeout's minimum plus four round trips for each counter, up to
 //! the maximum. The round trip is the longest smoothed one to a peer. With the default of 50 to 500

@@ -1,9 +1,8 @@
 //! Remembers what tenants' reservations have cost beyond their estimates, while they have no ask.
 //!
-//! A *reservation* holds an estimate of a request's cost until the real cost is known. The member
-//! that owns a key gets an *ask* for each queued request, and orders those in a *schedule*. Without
-//! this module, a tenant that sends one request at a time and underestimates each would be forgiven
-//! the difference every time.
+//! The member that owns a key gets an *ask* for each queued request, and orders those in a
+//! *schedule*. Without this module, a tenant that sends one request at a time and underestimates
+//! each would be forgiven the difference every time.
 //!
 //! A queue with `fair_by` serves tenants in turn by cost, but a reservation's real cost is known
 //! only after the response. The difference is the tenant's *balance*, which moves its next turn. A

@@ -1,7 +1,7 @@
 //! The requests that wait at this member for one key and limit. spec: que-2, que-4
 //!
 //! Such a request is a *waiter*, and is identified by its *ticket*. It is served once the key's
-//! *owner*, the member that grants the key's quota and slots, has answered its *ask*.
+//! owner has answered its ask.
 //!
 //! A line has a *lane* for each tenant (the requests with one value of `fair_by`), in order of
 //! arrival. The line sends nothing itself, but answers two questions:

@@ -1,9 +1,6 @@
 //! Tracks the keys whose slots have waiters here, so that new requests do not overtake them.
 //! spec: que-3
 //!
-//! A *slot* is what a request in flight holds under a concurrency limit, and a *waiter* is a
-//! request that is queued for one.
-//!
 //! Under a rule that is not exact, a request takes a free slot without asking anyone, so it could
 //! take the slot that a waiter is about to get. A member with waiters therefore sets a *mark* on
 //! the key, which travels to its peers like a slot in use. While a key has a mark, new requests at

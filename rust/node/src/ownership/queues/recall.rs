@@ -1,8 +1,5 @@
 //! Returns the waiters to their adapter, and keeps their places until they are back. spec: que-8
 //!
-//! A *waiter* is a request that is queued for quota or for a concurrency slot, in the *line* of its
-//! key.
-//!
 //! After a reload, a flag change, a reset or a ban, other rules may apply to a request that waits.
 //! So it is *recalled*: its adapter selects its rules again, and queues it again with its first
 //! arrival time.

@@ -1,8 +1,6 @@
 //! Handles the owners' replies to the asks of waiters.
 //!
-//! A *waiter* is a request that is queued at this member, in the *line* of its key, for a
-//! concurrency slot or for quota. A line has a *lane* for each tenant, whose oldest waiters are its
-//! *front*.
+//! A line has a *lane* for each tenant, whose oldest waiters are its *front*.
 //!
 //! A waiter for a slot gets a grant, which is its turn, or the report that the key is full, which
 //! makes its line *contended*: its waiters now wait for their turn, and can time out. spec: que-2

@@ -1,9 +1,8 @@
 //! The timers of the requests that wait in queues. spec: que-2, que-4, que-9
 //!
-//! Such a request is a *waiter*. It stands in the *line* of its key until the key's *owner*, the
-//! member that grants the key's quota and slots, gives it its *turn*. A line is *contended* once
-//! the owner has said that its waiters must wait. `Queuer::expire` runs whenever the protocol
-//! advances.
+//! A waiter stands in the line of its key until the key's owner gives it its turn. A line is
+//! *contended* once the owner has said that its waiters must wait. `Queuer::expire` runs whenever
+//! the protocol advances.
 //!
 //! Each waiter has one timer, set to the earliest of three times:
 //!

@@ -1,10 +1,9 @@
 //! A *waiter*: one request on its way through the queues of its rules.
 //!
-//! The request has a [`Need`] for each counter on which it needs quota or a concurrency slot (a
-//! *claim*). It waits in the queue (*line*) of one need at a time, until the key's *owner*, the
-//! member that grants that key, gives it its *turn* there. All members go through the needs in the
-//! same order, and a waiter keeps only some of its turns while it waits for the next, so no two
-//! requests wait for each other. spec: que-5
+//! The request has a [`Need`] for each of its claims. It waits in the line of one need at a time,
+//! until the key's owner gives it its turn there. All members go through the needs in the same
+//! order, and a waiter keeps only some of its turns while it waits for the next, so no two requests
+//! wait for each other. spec: que-5
 
 use gabion_admit::Reading;
 use gabion_admit::exact::{Claim, Counter, Hold, Lapse, Ruling};
