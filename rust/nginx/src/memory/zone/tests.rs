@@ -85,7 +85,7 @@ fn foreign_memory_and_unknown_layouts_are_rejected() {
     let (head, _zone) = zone();
     head.swap(AT_VERSION, 9);
     let error = Zone::check(&head).unwrap_err();
-    assert_eq!(error, ZoneError::OtherVersion { found: 9, ours: 6 });
+    assert_eq!(error, ZoneError::OtherVersion { found: 9, ours: 7 });
 }
 
 #[test]
