@@ -1,12 +1,8 @@
-//! Starts a cluster member: peer discovery and the gossip driver.
+//! Starts a cluster member: peer discovery and the gossip thread.
 //!
-//! Each *member* (one process with a limiter, or one nginx) decides requests from its own counter
-//! table. The *driver* is the thread that exchanges the counts in that table with the other members
-//! over UDP, and that saves them in the state file.
-//!
-//! A [`Cluster`] is what the operator configures, and a [`Host`] is what the process supplies.
-//! `Cluster::start` combines the two into the driver's configuration. The runtime calls it when a
-//! limiter starts, and nginx calls it in the worker that runs gossip.
+//! A [`Cluster`] is what the operator configures, and a [`Host`] is what the process supplies. The
+//! runtime starts a member with its limiter, and nginx starts a member in the worker that runs
+//! gossip.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -146,7 +142,7 @@ pub struct Host {
     /// in nanoseconds.
     pub on_offset: Option<Box<dyn Fn(i64) + Send>>,
     /// The operators' commands (counter resets and flag changes) that are known so far, and the
-    /// callback that receives new commands. The driver calls them *orders*.
+    /// callback that receives new commands.
     pub control: ControlConfig,
     /// Where counts are saved.
     pub persistence: Option<Persistence>,

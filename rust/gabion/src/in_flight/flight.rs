@@ -22,7 +22,7 @@ pub struct Flight {
     claims: Vec<Claim>,
     /// A delay that must pass before its other rules are decided.
     delay: Option<Duration>,
-    /// The owners' answers (*rulings*) from its last wait.
+    /// The owners' rulings from its last wait.
     pub(crate) permit: Option<Box<Permit>>,
     /// Whether it has waited for owners, or has passed its rules with `delay`. Its rules have then
     /// been selected and reported before.

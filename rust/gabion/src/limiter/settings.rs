@@ -117,8 +117,6 @@ impl Settings {
         }
         let table = RuleTable::with_attributes(policy.rules, &policy.attributes);
         let table = table.map_err(invalid)?.with_receiver(policy.receiver);
-        // The specs describe each rule to the counter table, to gossip, and to the *pump*, which
-        // moves counts between those two.
         let specs = TableSpecs::of(&table);
         let mut cluster = self.cluster.as_mut().map(Cluster::take_peers);
         if let Some(Cluster { tunables, .. }) = &mut cluster {

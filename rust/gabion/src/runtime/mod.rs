@@ -74,14 +74,12 @@ pub struct Runtime<P> {
     is_alone: bool,
     /// The state file, in which counts are saved over a restart, if there is one.
     persistence: Option<Persistence>,
-    /// The state file's path. Beside it, gabiond saves its *leases*: what its callers' running
-    /// requests hold.
+    /// The state file's path. Beside it, gabiond saves its leases.
     #[cfg(feature = "exact")]
     state_path: Option<std::path::PathBuf>,
     /// Whether the process that this process replaces was still running at the start.
     has_predecessor: bool,
-    /// How long a start or a reload waits for the policy's *lookups* to load. Those are lists from
-    /// files or URLs, by which a policy maps one value of a request to another.
+    /// How long a start or a reload waits for the policy's lookups to load.
     lookup_patience: Duration,
     /// Whether the keys of customers are kept out of gossip. See [`Options::hides_values`].
     hides_values: bool,

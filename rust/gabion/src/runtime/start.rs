@@ -290,7 +290,7 @@ impl<P: Policy> Runtime<P> {
     }
 
     /// Lets the console's chart read the active counters. `flush` first adds the requests that the
-    /// adapter has counted outside the *tally*, which is the member's shared totals.
+    /// adapter has counted outside the [`Tally`].
     pub(crate) fn feed_timeline(&self, flush: impl Fn(&Tally) + Send + 'static) {
         let engine = Arc::downgrade(&self.engine);
         let source = Box::new(move || {

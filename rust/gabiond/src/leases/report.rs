@@ -203,8 +203,8 @@ fn warn_of_unknown_domain() {
     }
 }
 
-/// Adds the cost under each rule that has a *price*, a formula over the release's attributes. Only
-/// the member that has the slot knows its rules, so this prices all that could be among them.
+/// Adds the cost under each rule that has a price. Only the member that has the slot knows its
+/// rules, so this prices all that could be among them.
 ///
 /// A price that has all its attributes overrides `hits_addend`. A price that lacks some is only a
 /// lower bound, and yields to the hits of descriptors that match its rule.

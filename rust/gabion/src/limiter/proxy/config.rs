@@ -125,8 +125,7 @@ impl Config {
         if problems.is_empty() {
             self.member.check_ordinal(&policy.rules, map);
         }
-        // The *error budget* is the share of a limit, in parts per million, that gossip may hold
-        // back. The member's budget is the default for each rule that sets none.
+        // The member's error budget is the default for each rule that sets none.
         if let Some(ppm) = self
             .gossip
             .as_ref()
