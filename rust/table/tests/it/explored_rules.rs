@@ -37,6 +37,12 @@ impl Case {
         // The rows exist already; other searches cover claims.
         let world = world.before(|table| {
             for (rule, plan) in (0..).zip(plans) {
+                if plan.as_bucket().is_some() {
+                    // Only a hit or a debt gives a bucket its row.
+                    let mut first = [Charge::new(rule, key(1), 1, Mode::Enforce, 0)];
+                    assert!(!table.denies(&mut first, NOW_NS));
+                    continue;
+                }
                 let epoch = plan.epoch_of(NOW_NS);
                 let said = table.publish_remote_or_claim(rule, key(1), epoch, 0, NOW_NS);
                 assert_ne!(said, Publish::Stale);
@@ -133,7 +139,8 @@ fn planted_fixed_order_reserve_is_found() {
 #[test]
 fn a_token_bucket_admits_its_burst_and_no_more() {
     for workers in 2..=3 {
-        let plans = [bucket(1, 3_600 * SECOND_NS, 2), fixed(9)];
+        // The preparation takes one hit of the burst.
+        let plans = [bucket(1, 3_600 * SECOND_NS, 3), fixed(9)];
         Case {
             plans,
             limits: [2, 9],

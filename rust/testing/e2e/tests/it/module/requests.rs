@@ -264,7 +264,8 @@ fn only_denials_have_headers_by_default() {
 #[test]
 fn metric_values_gives_each_value_its_series() {
     let backend = Backend::start();
-    let proxy = backend.plain(&per_user("rate: 1r/h, burst: 5, metric_values: [user]"));
+    let policy = per_user("rate: 1r/h, burst: 5, metric_values: [user]");
+    let proxy = backend.plain(&format!("admin_bind: 127.0.0.1:0\n{policy}"));
     assert_eq!(
         ["ann", "ann", "bob"].map(|user| proxy.remaining(user)),
         [4, 3, 4]
