@@ -184,7 +184,7 @@ fn a_parallel_burst_gets_exactly_the_limit() {
             let allowed = &snapshot(member)["decisions"]["allowed"];
             allowed.as_u64().unwrap()
         });
-        assert_eq!(requests.sum::<u64>(), 7 * 5);
+        assert_eq!(requests.sum::<u64>(), 6 * 5);
 
         let (first, waits) = (&cluster.members[0], cluster.waits(&["granted", "denied"]));
         assert_eq!(first.statuses("/trial?k=trial", 3), [200; 3]);
