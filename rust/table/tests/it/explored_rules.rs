@@ -22,6 +22,23 @@ struct Case {
     phantoms: u64,
 }
 
+/// Creates the key's row under each rule. Other searches cover claims.
+fn with_rows(world: World, plans: [Plan; 2]) -> World {
+    world.before(|table| {
+        for (rule, plan) in (0..).zip(plans) {
+            if plan.as_bucket().is_some() {
+                // Only a hit or a debt gives a bucket its row.
+                let mut first = [Charge::new(rule, key(1), 1, Mode::Enforce, 0)];
+                assert!(!table.denies(&mut first, NOW_NS));
+            } else {
+                let epoch = plan.epoch_of(NOW_NS);
+                let said = table.publish_remote_or_claim(rule, key(1), epoch, 0, NOW_NS);
+                assert_ne!(said, Publish::Stale);
+            }
+        }
+    })
+}
+
 impl Case {
     fn explore(self) -> Found {
         let Case {
@@ -34,20 +51,7 @@ impl Case {
         let rules = [sub(1, plans[0]), sub(2, plans[1])];
         let name = format!("limits {limits:?}, {workers} workers of {hits} hits");
         let world = World::new(&name, &rules, Geometry { ways: 1, sets: 1 });
-        // The rows exist already; other searches cover claims.
-        let world = world.before(|table| {
-            for (rule, plan) in (0..).zip(plans) {
-                if plan.as_bucket().is_some() {
-                    // Only a hit or a debt gives a bucket its row.
-                    let mut first = [Charge::new(rule, key(1), 1, Mode::Enforce, 0)];
-                    assert!(!table.denies(&mut first, NOW_NS));
-                    continue;
-                }
-                let epoch = plan.epoch_of(NOW_NS);
-                let said = table.publish_remote_or_claim(rule, key(1), epoch, 0, NOW_NS);
-                assert_ne!(said, Publish::Stale);
-            }
-        });
+        let world = with_rows(world, plans);
         let table = world.handle();
         let program = Program::new("decides").then("decide", move || {
             let mut charges =
