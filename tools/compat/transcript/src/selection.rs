@@ -43,7 +43,11 @@ pub(crate) fn print(draw: &mut Draw, text: &str) -> Result<(), String> {
     let table = RuleTable::with_attributes(policy.rules, &policy.attributes);
     let table = table.map_err(|all| all[0].to_string())?;
     let mut rules = Configured {
+        // The last release replays buckets only on request, which all its adapters make.
+        #[cfg(feature = "release")]
         table: table.with_replayed_buckets(),
+        #[cfg(feature = "current")]
+        table,
         hasher: KeyHasher::new([7; 16]),
         generation: 0,
         flag: None,
