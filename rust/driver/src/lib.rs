@@ -10,7 +10,7 @@
 //! its loop, since they share only the table, a few atomics and a wake-up signal with it.
 //!
 //! One iteration of the loop is a *turn*. The *adapter* is the program that embeds the limiter. The
-//! other terms are those of [`gabion_node`].
+//! other terms are defined in [`gabion_node`].
 #![forbid(unsafe_code)]
 
 mod address;

@@ -4,7 +4,7 @@
 //! and each rule that counts by those keys alone. A key that the rule's conditions exclude has a
 //! row only if it has usage. Keys that share a counter, as an organisation's API keys do, have one
 //! row in the previous period, so that an invoice has no count twice. `used` is that of the period,
-//! and the other fields are those of the present.
+//! and the other fields have their current values.
 //!
 //! The table holds only hashes, so the export starts from names: [`customers`] gives the present
 //! and former keys (spec: use-7), and [`counters`] hashes each into its counters. [`audit`] then

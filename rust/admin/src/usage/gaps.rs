@@ -2,7 +2,7 @@
 //!
 //! A *gap* is one reason for doubt, with a message for the operator. The page calls an `of_…`
 //! method of [`Gaps`] for each rule and each lookup that it shows, and each method adds the gaps
-//! that it finds. [`Gaps::finish`] adds those of the member and its peers. A page without gaps is
+//! that it finds. [`Gaps::finish`] adds the member's and its peers' gaps. A page without gaps is
 //! complete.
 //!
 //! The evidence comes from the table, which records lost counts (spec: use-6), from the gossip

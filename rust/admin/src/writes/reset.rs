@@ -1,4 +1,4 @@
-//! The `/reset` route: clears all counters of a limiter, or those of one key.
+//! The `/reset` route: clears all counters of a limiter, or the counters of one key.
 //!
 //! Resetting a limiter raises its reset generation. That number is hashed into every key, so all
 //! keys start afresh. Resetting one key clears its rows in the counter table, and then lifts its

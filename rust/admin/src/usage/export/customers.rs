@@ -3,7 +3,7 @@
 //! A customer who has left the list, or changed plans, may still have usage in the period. Members
 //! therefore record the entries that requests have used, which are called names (spec: use-7). A
 //! [`Column`] joins one lookup's present entries with those former entries. [`Customers`] has the
-//! column of the exported lookup, and those of the other lookups that follow from its keys.
+//! column of the exported lookup, and the columns of the other lookups that follow from its keys.
 
 use std::cell::OnceCell;
 use std::cmp::Reverse;
