@@ -16,7 +16,8 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use gabion_observe::events::Events;
 use gabion_rule::{
-    FlagIdx, Order, Orders, RuleTable, Share, applied, concerns, flag_name, limiter_name,
+    ControlCommand, ControlState, FlagIdx, RuleTable, Share, applied, concerns, flag_name,
+    limiter_name,
 };
 
 /// The reset generation of each rule and the override of each flag, in a rule table's order.
@@ -26,9 +27,9 @@ pub struct Switches {
     flags: Words,
 }
 
-/// One packed [`Orders`] word per entry, with the limiter and flag names whose updates it receives.
+/// One packed [`ControlState`] word per entry, with the limiter and flag names whose updates it receives.
 ///
-/// `Orders` has room for both a reset generation and a flag's percentage. A word here uses only one
+/// `ControlState` has room for both a reset generation and a flag's percentage. A word here uses only one
 /// of the two.
 #[derive(Debug)]
 struct Words {
@@ -48,19 +49,19 @@ impl Words {
 
     /// The load is relaxed, because a word publishes no other memory.
     #[inline]
-    fn of(&self, at: usize) -> Orders {
+    fn of(&self, at: usize) -> ControlState {
         let word = self.words.get(at);
-        word.map_or_else(Orders::default, |word| {
-            Orders::from_word(word.load(Ordering::Relaxed))
+        word.map_or_else(ControlState::default, |word| {
+            ControlState::from_word(word.load(Ordering::Relaxed))
         })
     }
 
     /// Called only under the [`Registry`] lock, so the load and the store cannot race.
-    fn apply(&self, order: Order) {
+    fn apply(&self, command: ControlCommand) {
         for (names, word) in self.names.iter().zip(&self.words) {
-            if concerns(*names, order) {
-                let before = Orders::from_word(word.load(Ordering::Relaxed));
-                word.store(applied(before, order).word(), Ordering::Relaxed); // see `of`
+            if concerns(*names, command) {
+                let before = ControlState::from_word(word.load(Ordering::Relaxed));
+                word.store(applied(before, command).word(), Ordering::Relaxed); // see `of`
             }
         }
     }
@@ -104,8 +105,8 @@ impl Switches {
 
     /// The reset generation of a rule's counters.
     #[inline]
-    pub fn era(&self, rule: usize) -> u32 {
-        self.generations.of(rule).era()
+    pub fn generation(&self, rule: usize) -> u32 {
+        self.generations.of(rule).generation()
     }
 
     /// A flag's override; `None` if its declared default applies.
@@ -114,9 +115,9 @@ impl Switches {
         self.flags.of(usize::from(flag)).share()
     }
 
-    fn apply(&self, order: Order) {
-        self.generations.apply(order);
-        self.flags.apply(order);
+    fn apply(&self, command: ControlCommand) {
+        self.generations.apply(command);
+        self.flags.apply(command);
     }
 }
 
@@ -127,13 +128,19 @@ impl Registry {
         let board = Arc::new(Switches::new(rules));
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         for (&(limiter, _), word) in board.generations.names.iter().zip(&board.generations.words) {
-            if let Some(&era) = all.generations.get(&limiter) {
-                let orders = applied(Orders::default(), Order::Era { limiter, era });
-                word.store(orders.word(), Ordering::Relaxed); // not shared yet
+            if let Some(&generation) = all.generations.get(&limiter) {
+                let state = applied(
+                    ControlState::default(),
+                    ControlCommand::Reset {
+                        limiter,
+                        generation,
+                    },
+                );
+                word.store(state.word(), Ordering::Relaxed); // not shared yet
             }
         }
         for (&flag, &share) in &all.flags {
-            board.apply(Order::Flag { flag, share });
+            board.apply(ControlCommand::Flag { flag, share });
         }
         all.subscribers.retain(|board| board.strong_count() > 0);
         all.subscribers.push(Arc::downgrade(&board));
@@ -141,26 +148,29 @@ impl Registry {
     }
 
     /// Applies an update. Decisions see it when this returns.
-    pub fn take(&self, order: Order) {
+    pub fn take(&self, command: ControlCommand) {
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
-        match order {
-            Order::Era { limiter, era } => {
+        match command {
+            ControlCommand::Reset {
+                limiter,
+                generation,
+            } => {
                 // Updates can arrive in any order, and a generation must never go back.
                 let known = all.generations.entry(limiter).or_default();
-                *known = era.max(*known);
+                *known = generation.max(*known);
             }
-            Order::Flag { flag, share } => {
+            ControlCommand::Flag { flag, share } => {
                 // Gossip has already chosen among members' settings, so the last update applies.
                 all.flags.insert(flag, share);
             }
         }
         for board in all.subscribers.iter().filter_map(Weak::upgrade) {
-            board.apply(order);
+            board.apply(command);
         }
     }
 
     /// The reset generation of a limiter; 0 before its first reset.
-    pub fn era(&self, limiter: u64) -> u32 {
+    pub fn generation(&self, limiter: u64) -> u32 {
         let all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         all.generations.get(&limiter).copied().unwrap_or(0)
     }
@@ -189,19 +199,25 @@ mod tests {
         let known = Registry::default();
         let first = known.board(&rules);
         let limiter = limiter_name("d", "l");
-        known.take(Order::Era { limiter, era: 4 });
+        known.take(ControlCommand::Reset {
+            limiter,
+            generation: 4,
+        });
         let second = known.board(&rules);
         let flag = flag_name("f");
         let share = Some(Share::OFF);
-        known.take(Order::Flag { flag, share });
-        known.take(Order::Era { limiter, era: 3 });
+        known.take(ControlCommand::Flag { flag, share });
+        known.take(ControlCommand::Reset {
+            limiter,
+            generation: 3,
+        });
         for board in [&first, &second] {
-            assert_eq!([0, 1, 2, 9].map(|at| board.era(at)), [4, 4, 0, 0]);
+            assert_eq!([0, 1, 2, 9].map(|at| board.generation(at)), [4, 4, 0, 0]);
             assert_eq!([0, 1].map(|at| board.flag(at)), [share, None]);
         }
         drop(first);
         let third = known.board(&rules);
-        assert_eq!((third.era(0), third.flag(0)), (4, share));
+        assert_eq!((third.generation(0), third.flag(0)), (4, share));
         assert_eq!(known.all.lock().expect("whole").subscribers.len(), 2);
     }
 }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use gabion_discovery::PeerDiscovery;
 use gabion_node::{Config, FormerPeer, LimiterSpec, Node};
 use gabion_pump::Pump;
-use gabion_rule::Order;
+use gabion_rule::ControlCommand;
 use gabion_table::SubSpec;
 use gabion_wire::KeyRing;
 
@@ -68,7 +68,7 @@ pub struct DriverConfig {
     /// nanoseconds. nginx stores it in shared memory for its other workers.
     pub on_offset: Option<Box<dyn Fn(i64) + Send>>,
     /// The resets and flag changes that an operator has made earlier, and the callback for new
-    /// ones. Identifiers call such a command an *order*.
+    /// ones.
     pub control: ControlConfig,
 }
 
@@ -78,7 +78,7 @@ pub(crate) struct Blueprint {
     pub(crate) self_addr: Option<SocketAddr>,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) on_offset: Option<Box<dyn Fn(i64) + Send>>,
-    pub(crate) on_command: Option<Box<dyn Fn(Order) + Send>>,
+    pub(crate) on_command: Option<Box<dyn Fn(ControlCommand) + Send>>,
     pub(crate) names: RuleNames,
     /// The current session number, which overrides the one in `node`. Only the gossip thread uses
     /// it.

@@ -15,7 +15,7 @@
 use std::fmt;
 
 use gabion_node::{Node, Now, Renumbering};
-use gabion_rule::{Key, Order, RuleIdx, Share};
+use gabion_rule::{ControlCommand, Key, RuleIdx, Share};
 use gabion_wire::{FlagEntry, GenerationEntry};
 use thiserror::Error;
 use tokio::sync::oneshot;
@@ -109,7 +109,7 @@ pub struct ControlConfig {
     pub kept: Registers,
     /// Called on the gossip thread for each entry at the start, and for each change. Must not
     /// block.
-    pub on_command: Option<Box<dyn Fn(Order) + Send>>,
+    pub on_command: Option<Box<dyn Fn(ControlCommand) + Send>>,
 }
 
 impl fmt::Debug for ControlConfig {
@@ -247,7 +247,7 @@ impl CommandCursor {
     pub(crate) fn publish(
         &mut self,
         node: &Node,
-        on_command: Option<&(dyn Fn(Order) + Send)>,
+        on_command: Option<&(dyn Fn(ControlCommand) + Send)>,
     ) -> Option<Registers> {
         if node.control_head() == self.position {
             return None;

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use gabion_admit::{Outcome, Plan};
 use gabion_discovery::{PeerDiscovery, PeerSet, PeerStream};
 use gabion_node::{LimiterSpec, PeerView};
-use gabion_rule::{Algorithm, CounterIdentity, Key, Mode, Order, Orders, Share, Sliding};
+use gabion_rule::{
+    Algorithm, ControlCommand, ControlState, CounterIdentity, Key, Mode, Share, Sliding,
+};
 use gabion_table::{Charge, RawMem, SubSpec, Table};
 use gabion_wire::KeyRing;
 use tokio::sync::watch;
@@ -410,9 +412,12 @@ fn an_idle_driver_does_not_spin() {
 fn word(control: &mut ControlConfig) -> Arc<AtomicU64> {
     let word = Arc::new(AtomicU64::new(0));
     let cell = Arc::clone(&word);
-    control.on_command = Some(Box::new(move |order: Order| {
-        let before = Orders::from_word(cell.load(Ordering::SeqCst));
-        cell.store(gabion_rule::applied(before, order).word(), Ordering::SeqCst);
+    control.on_command = Some(Box::new(move |command: ControlCommand| {
+        let before = ControlState::from_word(cell.load(Ordering::SeqCst));
+        cell.store(
+            gabion_rule::applied(before, command).word(),
+            Ordering::SeqCst,
+        );
     }));
     word
 }
@@ -429,16 +434,16 @@ fn a_control_command_applies_locally_on_return_and_then_on_peers() {
     let mut control = [(); 2].map(|()| ControlConfig::default());
     let words = [0, 1].map(|i| word(&mut control[i]));
     let [a, b] = control.map(|control| Member::start_all(bind, UdpBinder, control, ring()));
-    let now = |i: usize| Orders::from_word(words[i].load(Ordering::SeqCst));
+    let now = |i: usize| ControlState::from_word(words[i].load(Ordering::SeqCst));
     introduce(&[&a, &b]);
     let generation = block(a.driver.raise_generation(5)).unwrap();
-    assert_eq!(now(0).era(), generation);
+    assert_eq!(now(0).generation(), generation);
     until_true("the other has the generation", || {
-        now(1).era() == generation
+        now(1).generation() == generation
     });
     assert_eq!(
         block(b.driver.raise_generation(5)).unwrap(),
-        generation.max(now(1).era())
+        generation.max(now(1).generation())
     );
     let quarter = Share::percent(25);
     assert_eq!(block(b.driver.set_flag(6, quarter)), Ok(()));
@@ -449,7 +454,7 @@ fn a_control_command_applies_locally_on_return_and_then_on_peers() {
     until_true("registers say so", || {
         a.driver.registers() == b.driver.registers()
     });
-    assert_eq!(a.driver.registers().generation(5), now(0).era());
+    assert_eq!(a.driver.registers().generation(5), now(0).generation());
     assert!(b.driver.shutdown(PATIENCE));
     assert_eq!(
         block(b.driver.raise_generation(5)),
@@ -482,7 +487,7 @@ fn control_commands_survive_panics_and_a_new_driver() {
     let panicking = Panicking { left };
     let b = Member::start_all(bind, panicking, control, None);
     until_true("a restarted loop publishes it", || {
-        Orders::from_word(again.load(Ordering::SeqCst)).era() == generation
+        ControlState::from_word(again.load(Ordering::SeqCst)).generation() == generation
     });
     until_true("it restarted", || b.driver.snapshot().stats.restarts == 2);
     assert_eq!(b.driver.registers(), kept);

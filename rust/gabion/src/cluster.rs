@@ -160,7 +160,7 @@ impl Host {
             clock: Arc::clone(clock),
             on_offset: None,
             control: ControlConfig {
-                on_command: Some(Box::new(move |order| registry.take(order))),
+                on_command: Some(Box::new(move |command| registry.take(command))),
                 ..ControlConfig::default()
             },
             persistence: None,

@@ -25,7 +25,7 @@ use gabion_driver::{DriverHandle, monotonic_ns};
 use gabion_observe::events::Events;
 use gabion_observe::masking::has_credential_variable;
 use gabion_rule::network::Network;
-use gabion_rule::{KeyHasher, Order, RuleIdx};
+use gabion_rule::{ControlCommand, KeyHasher, RuleIdx};
 use gabion_table::{Mem, RawMem};
 use serde_json::{Value, json};
 
@@ -34,7 +34,7 @@ use crate::config::catalog::{Bound, Catalog};
 use crate::config::settings::Settings;
 use crate::leader::mailbox::{Mailbox, Ticket};
 use crate::leader::survey;
-use crate::memory::commands as orders;
+use crate::memory::commands;
 use crate::memory::events::EVENTS;
 use crate::memory::shared::Shared;
 use crate::memory::zone::Zone;
@@ -231,10 +231,16 @@ impl Site {
 
 impl Store for Site {
     fn generation(&self, limiter: u64) -> u32 {
-        // A reset raises the generation (`era`) of a limiter, whose rules can be in several zones.
+        // A reset raises the generation of a limiter, whose rules can be in several zones.
         let rules = self.catalog.rules.iter();
-        let rules = rules.filter(|rule| rule.order_names.limiter == limiter);
-        let all = rules.filter_map(|r| Some(self.zones[r.zone].as_ref()?.era(r.index.into())));
+        let rules = rules.filter(|rule| rule.control_ids.limiter == limiter);
+        let all = rules.filter_map(|r| {
+            Some(
+                self.zones[r.zone]
+                    .as_ref()?
+                    .reset_generation(r.index.into()),
+            )
+        });
         all.max().unwrap_or(0)
     }
 
@@ -242,11 +248,10 @@ impl Store for Site {
         crate::memory::events::get()
     }
 
-    fn apply(&self, update: Order) {
-        // An `Order` is a limiter's new reset generation, or a flag's new value.
+    fn apply(&self, update: ControlCommand) {
         for (plan, zone) in self.catalog.zones.iter().zip(&self.zones) {
             let Some(zone) = zone.clone() else { continue };
-            orders::apply(&(zone, plan.order_names.clone()), update);
+            commands::apply(&(zone, plan.control_ids.clone()), update);
         }
     }
 }

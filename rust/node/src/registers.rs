@@ -29,7 +29,7 @@
 use std::collections::BTreeMap;
 
 use gabion_rule::manual::Name as ManualName;
-use gabion_rule::{Key, Order, Share};
+use gabion_rule::{ControlCommand, Key, Share};
 use gabion_wire::limits::MAX_FLAG_VERSION;
 use gabion_wire::{
     FlagEntry, FormerKey, FrameWriter, GenerationEntry, ManualBytes, ManualEntry, Tombstone,
@@ -472,15 +472,15 @@ impl Registers {
     }
 
     /// The current values of all generations and flags that changed after `cursor`.
-    pub(crate) fn commands_after(&self, cursor: u64) -> impl Iterator<Item = Order> + '_ {
+    pub(crate) fn commands_after(&self, cursor: u64) -> impl Iterator<Item = ControlCommand> + '_ {
         self.log.range(cursor + 1..).filter_map(|(_, name)| {
             Some(match *name {
                 Name::Tombstone(_) | Name::Manual(_) | Name::Former(_) => return None,
-                Name::Generation(limiter) => Order::Era {
+                Name::Generation(limiter) => ControlCommand::Reset {
                     limiter,
-                    era: self.generation(limiter),
+                    generation: self.generation(limiter),
                 },
-                Name::Flag(flag) => Order::Flag {
+                Name::Flag(flag) => ControlCommand::Flag {
                     flag,
                     share: self.flag(flag)?.percent.and_then(Share::percent),
                 },

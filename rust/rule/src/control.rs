@@ -4,8 +4,7 @@
 //! from zero. A flag turns rules on or off, for all keys or a percentage of them.
 //!
 //! Defines the ids by which members refer to limiters and flags, percentage rollouts, and the
-//! packed word from which a decision reads a rule's state. Public names call a control command an
-//! *order* and a reset generation an *era*.
+//! packed word from which a decision reads a rule's state.
 
 use std::fmt;
 use std::hash::Hasher;
@@ -137,16 +136,16 @@ fn parse_percentage(text: &str) -> Option<Share> {
 /// Bits 0 to 31 hold the generation. Bits 32 to 39 hold the flag's percentage plus one, or 0 if the
 /// flag has its default. Generation 3 with a flag at 25% is `0x1a_0000_0003`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Orders(u64);
+pub struct ControlState(u64);
 
-impl Orders {
+impl ControlState {
     const GENERATION_MASK: u64 = 0xffff_ffff;
     const SHARE_SHIFT: u32 = 32;
     const SHARE_MASK: u64 = 0xff << Self::SHARE_SHIFT;
 
     /// Wraps the packed form.
-    pub const fn from_word(word: u64) -> Orders {
-        Orders(word)
+    pub const fn from_word(word: u64) -> ControlState {
+        ControlState(word)
     }
 
     /// The packed form.
@@ -155,7 +154,7 @@ impl Orders {
     }
 
     /// The reset generation; 0 until the first reset.
-    pub const fn era(self) -> u32 {
+    pub const fn generation(self) -> u32 {
         (self.0 & Self::GENERATION_MASK) as u32
     }
 
@@ -167,30 +166,30 @@ impl Orders {
         }
     }
 
-    /// Raises the reset generation to `era`. Never lowers it.
+    /// Raises the reset generation to `generation`. Never lowers it.
     #[must_use]
-    pub fn with_era(self, era: u32) -> Orders {
-        let generation = era.max(self.era());
-        Orders((self.0 & !Self::GENERATION_MASK) | u64::from(generation))
+    pub fn with_generation(self, generation: u32) -> ControlState {
+        let generation = generation.max(self.generation());
+        ControlState((self.0 & !Self::GENERATION_MASK) | u64::from(generation))
     }
 
     /// Sets the flag, or restores its default with `None`.
     #[must_use]
-    pub fn with_share(self, share: Option<Share>) -> Orders {
+    pub fn with_share(self, share: Option<Share>) -> ControlState {
         let bits = share.map_or(0, |share| u64::from(share.0) + 1);
-        Orders((self.0 & !Self::SHARE_MASK) | (bits << Self::SHARE_SHIFT))
+        ControlState((self.0 & !Self::SHARE_MASK) | (bits << Self::SHARE_SHIFT))
     }
 }
 
 /// A control command: a reset or a flag change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Order {
+pub enum ControlCommand {
     /// A limiter was reset.
-    Era {
+    Reset {
         /// The limiter's id, from [`limiter_name`].
         limiter: u64,
         /// Its new reset generation.
-        era: u32,
+        generation: u32,
     },
     /// A flag was set.
     Flag {
@@ -201,21 +200,21 @@ pub enum Order {
     },
 }
 
-/// Whether a command affects the rule with these ids, from [`crate::Rule::order_names`]. They are
+/// Whether a command affects the rule with these ids, from [`crate::Rule::control_ids`]. They are
 /// the id of the rule's limiter, and that of its flag if it has one.
-pub fn concerns(names: (u64, Option<u64>), order: Order) -> bool {
+pub fn concerns(names: (u64, Option<u64>), command: ControlCommand) -> bool {
     let (own_limiter, own_flag) = names;
-    match order {
-        Order::Era { limiter, .. } => limiter == own_limiter,
-        Order::Flag { flag, .. } => Some(flag) == own_flag,
+    match command {
+        ControlCommand::Reset { limiter, .. } => limiter == own_limiter,
+        ControlCommand::Flag { flag, .. } => Some(flag) == own_flag,
     }
 }
 
 /// Returns a rule's state after a command. The caller checks [`concerns`] first.
-pub fn applied(orders: Orders, order: Order) -> Orders {
-    match order {
-        Order::Era { era, .. } => orders.with_era(era),
-        Order::Flag { share, .. } => orders.with_share(share),
+pub fn applied(state: ControlState, command: ControlCommand) -> ControlState {
+    match command {
+        ControlCommand::Reset { generation, .. } => state.with_generation(generation),
+        ControlCommand::Flag { share, .. } => state.with_share(share),
     }
 }
 
@@ -273,13 +272,19 @@ mod tests {
 
     #[test]
     fn generation_and_flag_are_packed_independently() {
-        let none = Orders::default();
-        assert_eq!((none.era(), none.share()), (0, None));
-        let mut orders = none.with_era(u32::MAX).with_share(Some(Share::OFF));
-        assert_eq!((orders.era(), orders.share()), (u32::MAX, Some(Share::OFF)));
-        orders = orders.with_share(Some(Share::ON)).with_era(5);
-        assert_eq!((orders.era(), orders.share()), (u32::MAX, Some(Share::ON)));
-        orders = Orders::from_word(orders.with_share(None).word());
-        assert_eq!((orders.era(), orders.share()), (u32::MAX, None));
+        let none = ControlState::default();
+        assert_eq!((none.generation(), none.share()), (0, None));
+        let mut state = none.with_generation(u32::MAX).with_share(Some(Share::OFF));
+        assert_eq!(
+            (state.generation(), state.share()),
+            (u32::MAX, Some(Share::OFF))
+        );
+        state = state.with_share(Some(Share::ON)).with_generation(5);
+        assert_eq!(
+            (state.generation(), state.share()),
+            (u32::MAX, Some(Share::ON))
+        );
+        state = ControlState::from_word(state.with_share(None).word());
+        assert_eq!((state.generation(), state.share()), (u32::MAX, None));
     }
 }

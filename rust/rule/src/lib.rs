@@ -79,7 +79,8 @@ mod tier;
 pub use condition::{Alternative, Clause, Test};
 pub use config::{DescriptorConfig, RuleConfig};
 pub use control::{
-    Flag, Order, Orders, Share, ShareError, Switch, applied, concerns, flag_name, limiter_name,
+    ControlCommand, ControlState, Flag, Share, ShareError, Switch, applied, concerns, flag_name,
+    limiter_name,
 };
 pub use denial::Denial;
 pub use duration::{DurationText, parse_duration_ns};

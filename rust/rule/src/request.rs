@@ -119,7 +119,7 @@ pub struct Context<'c> {
     pub hasher: &'c KeyHasher,
     /// Returns a rule's reset generation : a number in its keys that an operator's reset
     /// raises, so that counting starts again from zero.
-    pub era: &'c dyn Fn(RuleIdx) -> u32,
+    pub generation: &'c dyn Fn(RuleIdx) -> u32,
     /// The request's flag values.
     pub flags: &'c FlagStates<'c>,
 }
@@ -130,7 +130,7 @@ impl Environment for &Context<'_> {
     }
 
     fn generation(&self, rule: RuleIdx) -> u32 {
-        (self.era)(rule)
+        (self.generation)(rule)
     }
 
     fn flag(&mut self, flag: FlagIdx) -> Option<Share> {

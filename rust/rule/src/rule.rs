@@ -371,7 +371,7 @@ impl Rule {
     /// The hashed names by which control commands address the rule: that of its limiter, for
     /// resets, and that of its flag.
     // spec: ord-1, ord-2
-    pub fn order_names(&self) -> (u64, Option<u64>) {
+    pub fn control_ids(&self) -> (u64, Option<u64>) {
         let flag = self
             .switch
             .as_ref()

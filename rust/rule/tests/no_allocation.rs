@@ -101,7 +101,7 @@ fn indexed_request_rules_allocate_nothing() {
     let table = RuleTable::build(rules).unwrap();
     let context = Context {
         hasher: &KeyHasher::new([1; 16]),
-        era: &|_| 0,
+        generation: &|_| 0,
         flags: &FlagStates::new(&|_| None),
     };
     let values = Entries {

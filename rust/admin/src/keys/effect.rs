@@ -79,12 +79,12 @@ fn is_excluded<A: Admin>(
             known.any(|(name, _)| excludes(rules, index, name, values))
         }));
     }
-    // Only the conditions are in question here. So the reset generation (`era`), which changes just
+    // Only the conditions are in question here. So the reset generation, which changes just
     // the key's hash, is left at 0, and flags keep their defaults.
     let (hasher, _) = admin.locate(limit.index)?;
     let context = Context {
         hasher: &hasher,
-        era: &|_| 0,
+        generation: &|_| 0,
         flags: &FlagStates::new(&|_| None),
     };
     let applies = rules.ask_entries(index, pipeline::Descriptor(&entries).entries(), &context);
@@ -114,7 +114,7 @@ fn why_skipped<A: Admin>(
     };
     let context = Context {
         hasher: &hasher,
-        era: &|_| 0,
+        generation: &|_| 0,
         flags: &FlagStates::new(&set),
     };
     let domain = rule.domain.as_bytes();

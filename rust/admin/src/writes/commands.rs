@@ -13,7 +13,7 @@ use gabion_node::Reach;
 use gabion_observe::events::{self, Event, Events, Kind};
 use gabion_observe::masking::masked_limiter;
 use gabion_rule::policy::yaml::nearest;
-use gabion_rule::{Order, RuleTable, Share, flag_name, limiter_name};
+use gabion_rule::{ControlCommand, RuleTable, Share, flag_name, limiter_name};
 use thiserror::Error;
 
 use crate::control::Registry;
@@ -53,20 +53,20 @@ pub struct Reset {
     /// The domain.
     pub domain: String,
     /// The new reset generation.
-    pub era: u32,
+    pub generation: u32,
     /// Whether the reset is replicated to other members.
     pub reach: Reach,
 }
 
 /// Where decisions read reset generations and flags.
 ///
-/// An `Order` is one update: a limiter's new reset generation, or a flag's new percentage.
+/// A `ControlCommand` is one update: a limiter's new reset generation, or a flag's new percentage.
 pub trait Store: Sync {
     /// The reset generation of a limiter, by its [`limiter_name`].
     fn generation(&self, limiter: u64) -> u32;
 
     /// Makes an update visible to decisions.
-    fn apply(&self, update: Order);
+    fn apply(&self, update: ControlCommand);
 
     /// The events of its member. Without them, commands are only logged.
     fn events(&self) -> Option<&Events> {
@@ -76,10 +76,10 @@ pub trait Store: Sync {
 
 impl Store for Registry {
     fn generation(&self, limiter: u64) -> u32 {
-        self.era(limiter)
+        self.generation(limiter)
     }
 
-    fn apply(&self, update: Order) {
+    fn apply(&self, update: ControlCommand) {
         self.take(update);
     }
 
@@ -157,23 +157,26 @@ impl<'a> Controller<'a> {
         let mut done = Vec::with_capacity(domains.len());
         for domain in domains {
             let name = limiter_name(domain, whole);
-            let era = match self.driver {
+            let generation = match self.driver {
                 Some(driver) => driver.raise_generation(name).await?,
                 None => {
-                    let era = self.store.generation(name).saturating_add(1);
-                    self.store.apply(Order::Era { limiter: name, era });
-                    era
+                    let generation = self.store.generation(name).saturating_add(1);
+                    self.store.apply(ControlCommand::Reset {
+                        limiter: name,
+                        generation,
+                    });
+                    generation
                 }
             };
             let message = "the counters of a limiter were reset";
             let mut event = Event::now(Kind::LimiterReset, message, &name.to_le_bytes());
             event.domain = Some(domain.to_owned());
             event.limiter = Some(limiter.to_owned());
-            event.era = Some(era);
+            event.era = Some(generation);
             self.emit(event);
             done.push(Reset {
                 domain: domain.to_owned(),
-                era,
+                generation,
                 reach: self.reach,
             });
         }
@@ -200,7 +203,7 @@ impl<'a> Controller<'a> {
         let name = flag_name(flag);
         match self.driver {
             Some(driver) => driver.set_flag(name, share).await?,
-            None => self.store.apply(Order::Flag { flag: name, share }),
+            None => self.store.apply(ControlCommand::Flag { flag: name, share }),
         }
         let reach = self.reach;
         let share = share.map_or_else(|| "default".to_owned(), |share| share.to_string());

@@ -65,7 +65,7 @@ async fn reset_limiter(
     let scope = reach_text(controller.reach);
     let resets = done.into_iter().map(|reset| DomainReset {
         domain: reset.domain,
-        era: reset.era.into(),
+        era: reset.generation.into(),
         reach: reach_name(reset.reach).to_owned(),
     });
     Ok(LimiterReset {

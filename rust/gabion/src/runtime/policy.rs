@@ -170,8 +170,7 @@ impl Rules for Ruleset {
 
     #[inline]
     fn generation(&self, rule: RuleIdx) -> u32 {
-        // `era` is the registry's name for the reset generation.
-        self.switches.era(rule.into())
+        self.switches.generation(rule.into())
     }
 
     #[inline]

@@ -49,20 +49,20 @@ impl<M: Mem> Rules for Preview<'_, M> {
         self.hasher
     }
 
-    /// The rule's reset generation, which zones call its *era*. It is hashed into every key.
+    /// The rule's reset generation. It is hashed into every key.
     fn generation(&self, rule: RuleIdx) -> u32 {
         let rule = &self.view.catalog.rules[usize::from(rule)];
         self.view
             .zone_of(rule)
-            .map_or(0, |z| z.era(rule.index.into()))
+            .map_or(0, |z| z.reset_generation(rule.index.into()))
     }
 
     /// The share of keys for which an operator has turned a flag on, or `None` for its default.
-    /// A zone keeps the effects of such commands, which it calls *orders*.
     fn flag(&self, flag: FlagIdx) -> Option<Share> {
         let at = self.view.catalog.flags.get(usize::from(flag))?;
         let zone = self.view.zones.get(at.zone)?.as_ref()?;
-        zone.orders(at.index.into(), at.slot, at.name).share()
+        zone.control_state(at.index.into(), at.slot, at.name)
+            .share()
     }
 
     fn locate(&self, rule: RuleIdx) -> (u16, RuleIdx) {
@@ -153,10 +153,10 @@ impl<M: Mem> Previewed for Request<'_, M> {
         let rules = self.rules();
         let domain = self.domain;
         let flag = |flag| preview.flag(flag);
-        let era = |rule| preview.generation(rule);
+        let generation = |rule| preview.generation(rule);
         let context = Context {
             hasher: preview.hasher,
-            era: &era,
+            generation: &generation,
             flags: &FlagStates::new(&flag),
         };
         batch.select(preview, skip, |selector| {

@@ -133,7 +133,7 @@ impl<M: Mem> View<'_, M> {
         // Every rule with this flag stores the same setting, so one rule's copy is read.
         let place = self.catalog.flags.get(at)?;
         let zone = self.zones.get(place.zone)?.as_ref()?;
-        zone.orders(usize::from(place.index), place.slot, place.name)
+        zone.control_state(usize::from(place.index), place.slot, place.name)
             .share()
     }
 
@@ -345,7 +345,7 @@ impl<M: Mem> Instance for Member<'_, M> {
         let at = usize::from(rule.index);
         RuleState {
             table: zone.map(|zone| (&*zone.table, rule.index)),
-            generation: zone.map_or(0, |zone| zone.era(at)),
+            generation: zone.map_or(0, |zone| zone.reset_generation(at)),
             counts: zone.map(|zone| zone.rule_counts(at)).unwrap_or_default(),
             bound: unpacked(&self.bounds[self.driver_index(rule)]),
         }

@@ -61,7 +61,7 @@ pub struct Bound {
     /// Index within its zone's table.
     pub index: u16,
     /// The identifiers by which resets and flag changes address it.
-    pub order_names: Names,
+    pub control_ids: Names,
     /// The parts of its rate-limit headers that are the same in every response.
     pub text: RuleText,
     /// The base limit of a rule with tiers, whose every charge passes an explicit limit.
@@ -85,7 +85,7 @@ pub struct ZonePlan {
     /// The specifications for the gossip node, which exchanges counts with other members.
     pub limiters: Vec<LimiterSpec>,
     /// The identifiers by which resets and flag changes address each rule.
-    pub order_names: Vec<Names>,
+    pub control_ids: Vec<Names>,
     /// Name of the shared memory. It stays the same as long as the layout does.
     pub memory_name: String,
 }
@@ -184,7 +184,7 @@ impl Catalog {
                     zone: bound.zone,
                     index: bound.index,
                     slot,
-                    name: bound.order_names.flags[slot],
+                    name: bound.control_ids.flags[slot],
                 });
             }
         }
@@ -221,7 +221,7 @@ impl Catalog {
                     specs.set_least_burst(at, *burst);
                 }
             }
-            let order_names = rules.iter().map(|i| self.rules[*i].order_names).collect();
+            let control_ids = rules.iter().map(|i| self.rules[*i].control_ids).collect();
             let tiers = memory::bucket_tiers(rules.iter().map(|at| &self.rules[*at].rule));
             if rules.is_empty() {
                 let name = &words.name;
@@ -236,7 +236,7 @@ impl Catalog {
                 subs: specs.table,
                 pump: specs.pump,
                 limiters: specs.limiters,
-                order_names,
+                control_ids,
             });
         }
     }
@@ -591,7 +591,7 @@ fn bind_rule(
     }
     Ok(Bound {
         identity: rule.identity(),
-        order_names: Names::of(&rule),
+        control_ids: Names::of(&rule),
         text: RuleText::new(&rule),
         tiered_limit: rule.tiers.as_ref().map(|_| rule.algorithm.limit()),
         rule,

@@ -24,7 +24,7 @@ use super::conf::{Ready, SharedZone};
 use super::log;
 use super::shm::same_keys;
 use crate::config::catalog::ZonePlan;
-use crate::memory::commands as orders;
+use crate::memory::commands;
 use crate::memory::zone::Zone;
 use crate::reload::pause::with_workers_paused;
 
@@ -182,7 +182,7 @@ struct Inherited {
     /// The indices of the old zones that hold a rule's counters, by each of its `counter_names`.
     zones: BTreeMap<u64, Vec<usize>>,
     /// Reset generations and flag settings.
-    orders: orders::Saved,
+    control: commands::Saved,
     /// When each rule last matched, and its statistics, by the names of its counters.
     last_matches: BTreeMap<u64, (u64, RuleCounts)>,
 }
@@ -204,18 +204,18 @@ impl Inherited {
         }
         let mapped = old
             .planned_zones()
-            .map(|(plan, zone)| (&**zone, &*plan.order_names));
-        let orders = orders::Saved::read(&mapped.collect::<Vec<_>>());
+            .map(|(plan, zone)| (&**zone, &*plan.control_ids));
+        let control = commands::Saved::read(&mapped.collect::<Vec<_>>());
         Inherited {
             zones,
-            orders,
+            control,
             last_matches,
         }
     }
 
     /// Gives a new zone what its rules had besides counts.
     fn write(&self, zone: &Zone<RawMem>, plan: &ZonePlan) {
-        self.orders.write(zone, &plan.order_names);
+        self.control.write(zone, &plan.control_ids);
         for (rule, sub) in plan.subs.iter().enumerate() {
             let last = counter_names(sub).find_map(|name| self.last_matches.get(&name));
             let Some((last_s, counts)) = last else {

@@ -68,7 +68,7 @@ pub(super) extern "C" fn init_module(cycle: Cycle<'_>) -> ngx_int_t {
         upkeep::publish_limits(old, ready);
         // A rule that has just gained a runtime flag gets the setting which the flag already has.
         for (plan, zone) in ready.into_iter().flat_map(Ready::planned_zones) {
-            crate::memory::commands::adopt_flags(zone, &plan.order_names);
+            crate::memory::commands::adopt_flags(zone, &plan.control_ids);
         }
         open_channels(ready);
         events::activated(old, ready);
@@ -226,7 +226,7 @@ fn start(ready: &Ready) {
         names: ready.retention.names(plan, &ready.catalog),
         subs: plan.pump.clone(),
         limiters: plan.limiters.clone(),
-        order_names: plan.order_names.clone(),
+        control_ids: plan.control_ids.clone(),
     }));
     log::listen_to_library();
     if !ready.settings.needs_driver() || parts.is_empty() {

@@ -33,7 +33,7 @@ use super::request::worker;
 use super::{caught, list_lag, log, lookups};
 use crate::leader::exact::Collect;
 use crate::limits::SLOT_REAP_MS;
-use crate::memory::commands as orders;
+use crate::memory::commands;
 use crate::reload::newer_limits::{self, Enforced, Newer, Source};
 use crate::reload::relay::{self, Sink};
 
@@ -226,14 +226,14 @@ pub(super) fn follow_changes() {
         return;
     };
     catch_up_lists(ready);
-    let revision = orders::revision(keys);
+    let revision = commands::revision(keys);
     if COMMANDS.replace(revision) == revision {
         return;
     }
     for (plan, zone) in ready.planned_zones() {
         // The gossip thread applies commands only to the zones that are still current.
         if zone.is_retired() {
-            orders::catch_up(zone, &plan.order_names, keys);
+            commands::catch_up(zone, &plan.control_ids, keys);
         }
     }
 }

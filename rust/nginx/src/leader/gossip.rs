@@ -72,7 +72,7 @@ pub(crate) struct Part<M: Mem> {
     /// The rules' specifications for the gossip node, which exchanges counts with peers.
     pub limiters: Vec<LimiterSpec>,
     /// The identifiers by which resets and flag changes address each rule, in table order.
-    pub order_names: Vec<Names>,
+    pub control_ids: Vec<Names>,
 }
 
 /// A log message.
@@ -280,7 +280,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             move || zones.iter().any(|zone| zone.is_retired())
         };
         let parts = self.parts.iter();
-        let named = parts.map(|part| (Arc::clone(&part.zone), part.order_names.clone()));
+        let named = parts.map(|part| (Arc::clone(&part.zone), part.control_ids.clone()));
         let mut cluster = Cluster {
             bind,
             self_addr: settings.member.discovery.self_addr,
@@ -435,7 +435,7 @@ mod tests {
             names: vec![format!("rule {name}")],
             subs: vec![sub],
             limiters: vec![limiter],
-            order_names: vec![Names::default()],
+            control_ids: vec![Names::default()],
         }
     }
 

@@ -15,7 +15,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use gabion_driver::{ControlConfig, Registers};
-use gabion_rule::{Order, Orders, Rule, Share, Switch, applied, concerns, flag_name};
+use gabion_rule::{
+    ControlCommand, ControlState, Rule, Share, Switch, applied, concerns, flag_name,
+};
 use gabion_table::Mem;
 use gabion_table::denied::DeniedKeys;
 use gabion_wire::GenerationEntry;
@@ -41,7 +43,7 @@ pub struct Names {
 impl Names {
     /// The identifiers of `rule`.
     pub fn of(rule: &Rule) -> Names {
-        let (limiter, _) = rule.order_names();
+        let (limiter, _) = rule.control_ids();
         Names {
             limiter,
             flags: switches(rule).map(|switch| Some(flag_name(&switch?.flag.name))),
@@ -67,32 +69,32 @@ pub(crate) type NamedZone<M> = (Arc<Zone<M>>, Vec<Names>);
 /// every zone.
 // spec: ord-3, ord-4
 pub(crate) fn standing<M: Mem + Send + Sync + 'static>(zones: Vec<NamedZone<M>>) -> ControlConfig {
-    let mut eras = Vec::new();
+    let mut generations = Vec::new();
     for (zone, rules) in &zones {
         for (rule, names) in rules.iter().enumerate() {
-            eras.push(GenerationEntry {
+            generations.push(GenerationEntry {
                 limiter: names.limiter,
-                generation: zone.era(rule),
+                generation: zone.reset_generation(rule),
             });
         }
     }
     // Zones do not store the versions of flags, so the driver starts without any. The zones keep
     // their last settings until a peer sends the current ones.
-    let kept = Registers::new(eras, []);
+    let kept = Registers::new(generations, []);
     ControlConfig {
         kept,
-        on_command: Some(Box::new(move |order| {
+        on_command: Some(Box::new(move |command| {
             for zone in &zones {
-                apply(zone, order);
+                apply(zone, command);
             }
         })),
     }
 }
 
 /// Applies a control command to one zone.
-pub(crate) fn apply<M: Mem>(named: &NamedZone<M>, order: Order) {
+pub(crate) fn apply<M: Mem>(named: &NamedZone<M>, command: ControlCommand) {
     let (zone, names) = named;
-    write(zone, names, order);
+    write(zone, names, command);
     // The rest leaves the command in a total, for old workers. A configuration with queues always
     // has that memory.
     let Some(keys) = zone.table.denied_keys() else {
@@ -100,9 +102,9 @@ pub(crate) fn apply<M: Mem>(named: &NamedZone<M>, order: Order) {
     };
     // The command alone, packed like the word of a slot. The total is named by the hash of the
     // limiter or the flag.
-    let word = applied(Orders::default(), order).word();
-    match order {
-        Order::Era { limiter, .. } => {
+    let word = applied(ControlState::default(), command).word();
+    match command {
+        ControlCommand::Reset { limiter, .. } => {
             let is_own = names.iter().any(|rule| rule.limiter == limiter);
             // A reset generation only rises, so an old or repeated reset changes nothing.
             if !is_own || word <= keys.total(limiter) {
@@ -111,7 +113,7 @@ pub(crate) fn apply<M: Mem>(named: &NamedZone<M>, order: Order) {
             keys.set_total(limiter, word);
         }
         // A flag is stored even if no rule uses it, since a reload may add such a rule.
-        Order::Flag { flag, .. } => keys.set_total(flag, word | IS_SET),
+        ControlCommand::Flag { flag, .. } => keys.set_total(flag, word | IS_SET),
     }
     keys.add_to_total(COMMANDS, 1);
 }
@@ -126,15 +128,17 @@ pub(crate) fn revision(keys: &DeniedKeys) -> u64 {
 #[cfg(feature = "ngx-module")]
 pub(crate) fn catch_up<M: Mem>(zone: &Zone<M>, rules: &[Names], keys: &DeniedKeys) {
     for (rule, names) in rules.iter().enumerate() {
-        let era = Orders::from_word(keys.total(names.limiter)).era();
-        if era > zone.era(rule) {
-            zone.change_orders(rule, 0, names.flags[0], &|before| before.with_era(era));
+        let generation = ControlState::from_word(keys.total(names.limiter)).generation();
+        if generation > zone.reset_generation(rule) {
+            zone.change_control_state(rule, 0, names.flags[0], &|before| {
+                before.with_generation(generation)
+            });
         }
         for (slot, flag) in names.flags.into_iter().enumerate() {
             let word = flag.map_or(0, |flag| keys.total(flag));
             if word & IS_SET != 0 {
-                let share = Orders::from_word(word).share();
-                zone.change_orders(rule, slot, flag, &|before| before.with_share(share));
+                let share = ControlState::from_word(word).share();
+                zone.change_control_state(rule, slot, flag, &|before| before.with_share(share));
             }
         }
     }
@@ -142,7 +146,7 @@ pub(crate) fn catch_up<M: Mem>(zone: &Zone<M>, rules: &[Names], keys: &DeniedKey
 
 /// What a flag was last set to, whether or not any rule named it then.
 pub(crate) fn last_share(keys: &DeniedKeys, flag: u64) -> Option<Share> {
-    Orders::from_word(keys.total(flag)).share()
+    ControlState::from_word(keys.total(flag)).share()
 }
 
 /// After a reload, gives each rule that has gained a flag the setting which that flag already had.
@@ -154,7 +158,7 @@ pub(crate) fn adopt_flags<M: Mem>(zone: &Zone<M>, rules: &[Names]) {
     for (rule, names) in rules.iter().enumerate() {
         for (slot, flag) in names.flags.into_iter().enumerate() {
             if let Some(share) = flag.and_then(|flag| last_share(keys, flag)) {
-                zone.change_orders(rule, slot, flag, &|before| {
+                zone.change_control_state(rule, slot, flag, &|before| {
                     // A setting that the slot already has stays.
                     before.with_share(before.share().or(Some(share)))
                 });
@@ -164,13 +168,13 @@ pub(crate) fn adopt_flags<M: Mem>(zone: &Zone<M>, rules: &[Names]) {
 }
 
 /// Applies a command to the slots of the rules that it concerns.
-fn write<M: Mem>(zone: &Zone<M>, names: &[Names], order: Order) {
+fn write<M: Mem>(zone: &Zone<M>, names: &[Names], command: ControlCommand) {
     for (rule, names) in names.iter().enumerate() {
         for (slot, flag) in names.flags.into_iter().enumerate() {
             // The reset generation is stored in the first slot only.
-            let is_era = matches!(order, Order::Era { .. });
-            if concerns((names.limiter, flag), order) && (slot == 0 || !is_era) {
-                zone.change_orders(rule, slot, flag, &|before| applied(before, order));
+            let is_reset = matches!(command, ControlCommand::Reset { .. });
+            if concerns((names.limiter, flag), command) && (slot == 0 || !is_reset) {
+                zone.change_control_state(rule, slot, flag, &|before| applied(before, command));
             }
         }
     }
@@ -180,7 +184,7 @@ fn write<M: Mem>(zone: &Zone<M>, names: &[Names], order: Order) {
 #[derive(Default)]
 pub(crate) struct Saved {
     /// The highest reset generation of each limiter, which several rules can share.
-    eras: BTreeMap<u64, u32>,
+    generations: BTreeMap<u64, u32>,
     /// The setting of each flag; `None` if the flag has its default.
     shares: BTreeMap<u64, Option<Share>>,
 }
@@ -190,10 +194,10 @@ impl Saved {
         let mut saved = Saved::default();
         for (zone, rules) in zones {
             for (rule, names) in rules.iter().enumerate() {
-                let era = saved.eras.entry(names.limiter).or_default();
-                *era = zone.era(rule).max(*era);
+                let generation = saved.generations.entry(names.limiter).or_default();
+                *generation = zone.reset_generation(rule).max(*generation);
                 for (slot, flag) in names.flags.into_iter().enumerate() {
-                    let share = zone.orders(rule, slot, flag).share();
+                    let share = zone.control_state(rule, slot, flag).share();
                     saved.shares.extend(flag.map(|flag| (flag, share)));
                 }
             }
@@ -205,14 +209,15 @@ impl Saved {
         for (rule, names) in rules.iter().enumerate() {
             for (slot, flag) in names.flags.into_iter().enumerate() {
                 // The reset generation is stored in the first slot only.
-                let era = if slot == 0 {
-                    self.eras.get(&names.limiter)
+                let generation = if slot == 0 {
+                    self.generations.get(&names.limiter)
                 } else {
                     None
                 };
                 let share = flag.and_then(|flag| *self.shares.get(&flag)?);
-                let orders = Orders::default().with_era(era.copied().unwrap_or(0));
-                zone.change_orders(rule, slot, flag, &|_| orders.with_share(share));
+                let state =
+                    ControlState::default().with_generation(generation.copied().unwrap_or(0));
+                zone.change_control_state(rule, slot, flag, &|_| state.with_share(share));
             }
         }
     }
@@ -232,9 +237,9 @@ mod tests {
     const B: Names = named(10, [None, Some(2)]);
     const C: Names = named(20, [Some(2), None]);
 
-    fn off(flag: u64) -> Order {
+    fn off(flag: u64) -> ControlCommand {
         let share = Some(Share::OFF);
-        Order::Flag { flag, share }
+        ControlCommand::Flag { flag, share }
     }
 
     #[test]
@@ -244,18 +249,21 @@ mod tests {
             (Arc::new(small(1)), vec![C]),
         ];
         let on_command = standing(zones.to_vec()).on_command.unwrap();
-        on_command(Order::Era {
+        on_command(ControlCommand::Reset {
             limiter: 10,
-            era: 7,
+            generation: 7,
         });
-        on_command(Order::Era {
+        on_command(ControlCommand::Reset {
             limiter: 10,
-            era: 5,
+            generation: 5,
         });
         on_command(off(2));
         let seen = |at: usize, rule: usize, slot, flag| {
             let zone = &zones[at].0;
-            (zone.era(rule), zone.orders(rule, slot, flag).share())
+            (
+                zone.reset_generation(rule),
+                zone.control_state(rule, slot, flag).share(),
+            )
         };
         assert_eq!(seen(0, 0, 0, Some(1)), (7, None));
         assert_eq!(seen(0, 1, 0, None), (7, None));
@@ -275,9 +283,9 @@ mod tests {
         let old = (Arc::new(small(2)), vec![A, C]);
         apply(
             &old,
-            Order::Era {
+            ControlCommand::Reset {
                 limiter: 10,
-                era: 7,
+                generation: 7,
             },
         );
         apply(&old, off(2));
@@ -285,8 +293,14 @@ mod tests {
         let (other, alone) = (small(1), [named(40, [None, None])]);
         Saved::read(&[(&old.0, &old.1), (&other, &alone)]).write(&new, &names);
         let seen = [0, 1, 2].map(|rule| {
-            let share = |slot| new.orders(rule, slot, names[rule].flags[slot]).share();
-            (new.era(rule), [0, 1].map(|slot| share(slot).is_some()))
+            let share = |slot| {
+                new.control_state(rule, slot, names[rule].flags[slot])
+                    .share()
+            };
+            (
+                new.reset_generation(rule),
+                [0, 1].map(|slot| share(slot).is_some()),
+            )
         });
         let expected = [(0, [true, false]), (0, [true, false]), (7, [false, true])];
         assert_eq!(seen, expected, "a flag is found wherever a rule named it");

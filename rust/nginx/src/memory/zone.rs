@@ -13,7 +13,7 @@
 //! ```text
 //! header       HEADER_WORDS words, at the AT_ positions below
 //! statistics   one block per rule in each shard; workers use different shards to avoid contention
-//! control      per rule, its reset generation (era) and the settings of its flags (orders)
+//! control      per rule, its reset generation and the settings of its flags
 //! delays       per rule, the requests that it delayed
 //! board        the gossip status, as JSON
 //! table        the counters
@@ -26,7 +26,7 @@ use std::sync::{Arc, OnceLock};
 
 use gabion_pipeline::activity::LAST_MATCH;
 use gabion_pipeline::stats::{Cause, Counter, RuleCounts, Tally};
-use gabion_rule::Orders;
+use gabion_rule::ControlState;
 use gabion_table::{Mem, Table, TableStats};
 
 use crate::limits::LOG_EVERY_S;
@@ -38,7 +38,7 @@ mod layout;
 mod state;
 
 pub(crate) use layout::Layout;
-use layout::{DRY_RUN_DELAYS, ORDER_WORDS};
+use layout::{CONTROL_WORDS, DRY_RUN_DELAYS};
 pub(crate) use state::annex_bytes;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"gabionzn");
@@ -192,8 +192,8 @@ impl<M: Mem> Zone<M> {
             head.swap(word, 0);
         }
         for rule in 0..layout.rules {
-            let at = layout.orders(rule);
-            for word in at..at + ORDER_WORDS {
+            let at = layout.control_state(rule);
+            for word in at..at + CONTROL_WORDS {
                 head.swap(word, 0);
             }
         }
@@ -305,44 +305,49 @@ impl<M: Mem> Zone<M> {
     /// A rule's reset generation, which is hashed into its keys, so that raising it resets all its
     /// counters. Takes one load.
     #[inline(always)]
-    pub(crate) fn era(&self, rule: usize) -> u32 {
-        self.orders(rule, 0, None).era()
+    pub(crate) fn reset_generation(&self, rule: usize) -> u32 {
+        self.control_state(rule, 0, None).generation()
     }
 
     /// The reset generation and flag setting for one of a rule's two flags. Each flag has
     /// two words: the setting, then the hash of the flag that it belongs to. `flag` is the hash of
     /// the flag that has this index in this configuration. Takes one load, or two with a flag.
     #[inline(always)]
-    pub(crate) fn orders(&self, rule: usize, flag_index: usize, flag: Option<u64>) -> Orders {
+    pub(crate) fn control_state(
+        &self,
+        rule: usize,
+        flag_index: usize,
+        flag: Option<u64>,
+    ) -> ControlState {
         if rule >= self.layout.rules || flag_index >= FLAGS_OF_RULE {
-            return Orders::default();
+            return ControlState::default();
         }
-        let at = self.layout.orders(rule) + 2 * flag_index;
-        let orders = Orders::from_word(self.head.load(at));
+        let at = self.layout.control_state(rule) + 2 * flag_index;
+        let state = ControlState::from_word(self.head.load(at));
         match flag {
             // The setting belongs to a flag that the rule had in an earlier configuration.
-            Some(flag) if self.head.load(at + 1) != flag => orders.with_share(None),
-            _ => orders,
+            Some(flag) if self.head.load(at + 1) != flag => state.with_share(None),
+            _ => state,
         }
     }
 
     /// Updates the words of one flag. Called by the driver and during initialisation. It uses
     /// compare-and-swap because a previous driver may still be running, and reset generations must
     /// only rise.
-    pub(crate) fn change_orders(
+    pub(crate) fn change_control_state(
         &self,
         rule: usize,
         flag_index: usize,
         flag: Option<u64>,
-        change: &dyn Fn(Orders) -> Orders,
+        change: &dyn Fn(ControlState) -> ControlState,
     ) {
         if rule >= self.layout.rules || flag_index >= FLAGS_OF_RULE {
             return;
         }
-        let at = self.layout.orders(rule) + 2 * flag_index;
+        let at = self.layout.control_state(rule) + 2 * flag_index;
         loop {
             let before = self.head.load(at);
-            let after = change(self.orders(rule, flag_index, flag)).word();
+            let after = change(self.control_state(rule, flag_index, flag)).word();
             if self.head.cas(at, before, after).is_ok() {
                 break;
             }

@@ -218,10 +218,11 @@ impl Rules for Sink {
         &self.hasher
     }
 
-    // A rule's reset generation (its era), which each reset by an operator raises.
+    // A rule's reset generation, which each reset by an operator raises.
     fn generation(&self, rule: RuleIdx) -> u32 {
         let (zone, index) = self.locate(rule);
-        self.zone(zone).map_or(0, |zone| zone.era(index.into()))
+        self.zone(zone)
+            .map_or(0, |zone| zone.reset_generation(index.into()))
     }
 
     // The old worker has already decided that the rule applies, so no flag is overridden here.

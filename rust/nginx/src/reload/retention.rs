@@ -52,8 +52,8 @@ impl Retention {
         let subs = old
             .zones
             .iter()
-            .flat_map(|z| z.subs.iter().zip(&z.order_names));
-        let order_names = BTreeMap::from_iter(subs.map(|(sub, names)| (counter_name(sub), *names)));
+            .flat_map(|z| z.subs.iter().zip(&z.control_ids));
+        let control_ids = BTreeMap::from_iter(subs.map(|(sub, names)| (counter_name(sub), *names)));
         let sizes = BTreeMap::from_iter(old.zones.iter().map(|z| (&z.memory_name, z.bytes)));
         // The driver numbers the rules of all zones with 16 bits.
         let mut rules_left = usize::from(u16::MAX) - catalog.rules.len();
@@ -89,10 +89,10 @@ impl Retention {
                 subs: specs.table.clone(),
                 pump: specs.pump.clone(),
                 limiters: specs.limiters.clone(),
-                order_names: specs
+                control_ids: specs
                     .table
                     .iter()
-                    .map(|sub| order_names[&counter_name(sub)])
+                    .map(|sub| control_ids[&counter_name(sub)])
                     .collect(),
                 memory_name,
             });

@@ -257,20 +257,20 @@ impl<R: RequestContext> Rules for Evaluator<'_, R> {
         Some(&self.bound(rule).bindings.get(position)?.template)
     }
 
-    /// The rule's reset generation, which zones call its era. It is hashed into every key, so
+    /// The rule's reset generation. It is hashed into every key, so
     /// raising it starts all of the rule's counters anew.
     #[inline(always)]
     fn generation(&self, rule: RuleIdx) -> u32 {
         let (zone, index) = self.locate(rule);
-        self.zone(zone).map_or(0, |zone| zone.era(index.into()))
+        self.zone(zone)
+            .map_or(0, |zone| zone.reset_generation(index.into()))
     }
 
     /// The share of keys for which an operator has turned a flag on, or `None` for its default.
-    /// A zone keeps the effects of such commands, which it calls *orders*, beside each rule.
     fn flag(&self, flag: FlagIdx) -> Option<Share> {
         let at = self.catalog.flags.get(usize::from(flag))?;
         self.zone(at.zone)?
-            .orders(at.index.into(), at.slot, at.name)
+            .control_state(at.index.into(), at.slot, at.name)
             .share()
     }
 

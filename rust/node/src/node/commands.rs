@@ -17,7 +17,7 @@
 
 use std::collections::BTreeSet;
 
-use gabion_rule::{Key, Order, RuleIdx, Share};
+use gabion_rule::{ControlCommand, Key, RuleIdx, Share};
 use gabion_wire::{FlagEntry, FlagIter, GenerationEntry, GenerationIter, KeyReset, Tombstone};
 
 use crate::api::{Note, Now};
@@ -111,7 +111,7 @@ impl Node {
 
     /// The current values of the generations and flags that changed after log position `position`;
     /// all of them after 0.
-    pub fn control_since(&self, position: u64) -> impl Iterator<Item = Order> + '_ {
+    pub fn control_since(&self, position: u64) -> impl Iterator<Item = ControlCommand> + '_ {
         self.registers.commands_after(position)
     }
 

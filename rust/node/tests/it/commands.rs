@@ -2,7 +2,7 @@
 
 use crate::net::*;
 use gabion_node::{ControlError, Note};
-use gabion_rule::{Order, Share, flag_name, limiter_name};
+use gabion_rule::{ControlCommand, Share, flag_name, limiter_name};
 use gabion_wire::GenerationEntry;
 
 const KEYS: &str = "1:000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f\n";
@@ -72,9 +72,15 @@ fn a_reset_spreads_within_a_round_trip_and_is_not_repeated() {
     net.run(60 * SECOND);
     assert_eq!(registers_out(&net), sent);
     // The change is reported once, with its current value.
-    let orders: Vec<Order> = net.members[0].node.control_since(0).collect();
-    let (limiter, era) = (api(), raised);
-    assert_eq!(orders, [Order::Era { limiter, era }]);
+    let commands: Vec<ControlCommand> = net.members[0].node.control_since(0).collect();
+    let (limiter, generation) = (api(), raised);
+    assert_eq!(
+        commands,
+        [ControlCommand::Reset {
+            limiter,
+            generation
+        }]
+    );
     let head = net.members[0].node.control_head();
     assert_eq!(net.members[0].node.control_since(head).count(), 0);
 }

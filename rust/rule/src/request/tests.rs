@@ -314,7 +314,7 @@ impl Oracle<'_> {
     }
 
     // spec: pol-3, pol-6
-    fn key(&self, at: usize, sent: &Sent, era: u32) -> Result<Key, Dropped> {
+    fn key(&self, at: usize, sent: &Sent, generation: u32) -> Result<Key, Dropped> {
         let mut entries: Vec<(&[u8], &[u8])> = Vec::new();
         for part in &self.policy[at].parts {
             let value = match (sent[part.key], &part.fallback) {
@@ -335,7 +335,9 @@ impl Oracle<'_> {
             };
             entries.push((part.key.as_bytes(), value.as_bytes()));
         }
-        Ok(self.hasher.key(&self.rules[at].identity(), &entries, era))
+        Ok(self
+            .hasher
+            .key(&self.rules[at].identity(), &entries, generation))
     }
 
     // spec: ord-9, pol-12
@@ -415,7 +417,7 @@ impl Oracle<'_> {
         let index = RuleIdx::try_from(at).unwrap();
         Ok(Applies {
             rule: index,
-            key: self.key(at, sent, era(index))?,
+            key: self.key(at, sent, generation(index))?,
             limit: self.tier(at, sent)?,
             counted,
         })
@@ -477,7 +479,7 @@ impl Oracle<'_> {
 
 type Gathered = (Vec<Applies>, BTreeMap<RuleIdx, Dropped>);
 
-fn era(index: RuleIdx) -> u32 {
+fn generation(index: RuleIdx) -> u32 {
     u32::from(index) % 3
 }
 
@@ -506,7 +508,7 @@ proptest! {
             set[FLAGS.iter().position(|flag| flag.0 == name).unwrap()]
         };
         let flags = FlagStates::new(&ask);
-        let context = Context { hasher: &hasher, era: &era, flags: &flags };
+        let context = Context { hasher: &hasher, generation: &generation, flags: &flags };
         let oracle = Oracle { policy: &policy, rules: &rules, set: &set, hasher: &hasher };
         let (mut aside, mut before) = (Aside::default(), Vec::new());
         for sent in &request {
@@ -568,7 +570,7 @@ fn a_rule_with_an_unreadable_tier_displaces_no_other() {
     let (hasher, flags) = (KeyHasher::new([5; 16]), FlagStates::new(&ask));
     let context = Context {
         hasher: &hasher,
-        era: &era,
+        generation: &generation,
         flags: &flags,
     };
     for (plan, expected) in [(None, [1].as_slice()), (Some("free"), &[0])] {

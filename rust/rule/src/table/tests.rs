@@ -301,7 +301,7 @@ fn the_fingerprint_of_a_set_ignores_its_order() {
 fn keys_depend_only_on_identity_values_generation_and_secret() {
     let id = rule("r", &[("a", "*"), ("b", "*")]).identity();
     let hasher = KeyHasher::new([9; 16]);
-    let key = |entries: &[(&[u8], &[u8])], era| hasher.key(&id, entries, era);
+    let key = |entries: &[(&[u8], &[u8])], generation| hasher.key(&id, entries, generation);
     let base = key(&[(b"a", b"xy"), (b"b", b"z")], 0);
     assert_eq!(base, key(&[(b"b", b"z"), (b"a", b"xy")], 0));
     assert_ne!(base, key(&[(b"a", b"x"), (b"b", b"yz")], 0));

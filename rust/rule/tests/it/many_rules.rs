@@ -34,7 +34,7 @@ fn matches(table: &RuleTable, entries: Descriptor<'_>) -> Vec<RuleIdx> {
 fn evaluate(table: &RuleTable, entries: Descriptor<'_>, scan: Scan) -> (Vec<RuleIdx>, usize) {
     let context = Context {
         hasher: &KeyHasher::new([1; 16]),
-        era: &|_| 0,
+        generation: &|_| 0,
         flags: &FlagStates::new(&|_| None),
     };
     let values = Entries {

@@ -31,7 +31,7 @@ fn applying(filler: usize, path: &str, host: &str) -> String {
     };
     let context = Context {
         hasher: &KeyHasher::new([1; 16]),
-        era: &|_| 0,
+        generation: &|_| 0,
         flags: &FlagStates::new(&|_| None),
     };
     let values = Resolver::new(table.attributes(), &source);

@@ -22,7 +22,7 @@ fn applies(policy: &Policy, request: &[(&str, &str)]) -> bool {
     };
     let context = Context {
         hasher: &KeyHasher::new([0; 16]),
-        era: &|_| 0,
+        generation: &|_| 0,
         flags: &FlagStates::new(&|_| None),
     };
     let (values, mut found) = (Resolver::new(table.attributes(), &source), false);

@@ -29,10 +29,10 @@ async fn a_reset_starts_every_rule_of_the_limiter_afresh_and_nothing_else() {
     let both = member.reset_limiter("l", None).await.unwrap();
     let output: Vec<(&str, bool)> = both
         .iter()
-        .map(|r| (r.domain.as_str(), r.era > 0))
+        .map(|r| (r.domain.as_str(), r.generation > 0))
         .collect();
     assert_eq!(output, [("d", true), ("e", true)]);
-    assert!(both[0].era > done[0].era);
+    assert!(both[0].generation > done[0].generation);
     assert_eq!(member.admits("d k=x"), 3);
     assert_eq!(member.admits("e k=x"), 1);
 }

@@ -167,7 +167,7 @@ fn a_rule_takes_the_default_of_its_declared_flag() {
     let with = catalog(&[ZONE, rule, flag]).unwrap();
     let found = with.rules[0].rule.switch.clone().unwrap().flag;
     assert_eq!((found.name.as_str(), found.default.get()), ("canary", 0));
-    assert_eq!(with.zones[0].order_names, [Names::of(&with.rules[0].rule)]);
+    assert_eq!(with.zones[0].control_ids, [Names::of(&with.rules[0].rule)]);
     // Adding or removing a flag keeps the memory, and so the counts.
     let without = catalog(&[ZONE, "gabion_limit_rule a $a rate=5r/s"]).unwrap();
     assert_eq!(with.zones[0].memory_name, without.zones[0].memory_name);

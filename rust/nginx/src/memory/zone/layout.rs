@@ -14,7 +14,7 @@ use crate::limits::{BOARD_BYTES_MAX, BOARD_BYTES_MIN, STAT_SHARDS};
 
 /// Words of one rule's control state: a setting and a name for each of its flags. The first word
 /// also holds the reset generation.
-pub(super) const ORDER_WORDS: usize = 2 * FLAGS_OF_RULE;
+pub(super) const CONTROL_WORDS: usize = 2 * FLAGS_OF_RULE;
 const DELAY_WORDS: usize = 2;
 /// The offset of the delays of dry runs, after the enforced ones.
 pub(super) const DRY_RUN_DELAYS: usize = 1;
@@ -41,8 +41,9 @@ impl Layout {
     /// The layout of a new zone. With many rules workers share shards, to leave room for counters.
     pub(crate) fn fitted(rules: usize, zone_bytes: u64) -> Layout {
         let mut layout = Layout::full(rules);
-        // `orders(0)` is where the statistics end, in words of 8 bytes.
-        while layout.shards > 1 && layout.orders(0) as u64 * 8 > zone_bytes / STATS_FRACTION {
+        // `control_state(0)` is where the statistics end, in words of 8 bytes.
+        while layout.shards > 1 && layout.control_state(0) as u64 * 8 > zone_bytes / STATS_FRACTION
+        {
             layout.shards /= 2;
         }
         layout
@@ -71,20 +72,20 @@ impl Layout {
 
     /// The first word of a rule's control state.
     #[inline]
-    pub(super) fn orders(self, rule: usize) -> usize {
-        self.stats(self.shards, 0).next_multiple_of(8) + rule * ORDER_WORDS
+    pub(super) fn control_state(self, rule: usize) -> usize {
+        self.stats(self.shards, 0).next_multiple_of(8) + rule * CONTROL_WORDS
     }
 
     /// The first of a rule's two counts of delays: enforced ones, then those of dry runs. They
     /// share no cache line with the control state, which every decision reads.
     pub(super) fn delays(self, rule: usize) -> Option<usize> {
-        let first = self.orders(self.rules).next_multiple_of(8);
+        let first = self.control_state(self.rules).next_multiple_of(8);
         (rule < self.rules).then_some(first + rule * DELAY_WORDS)
     }
 
     /// The first word of the board.
     pub(super) fn board(self) -> usize {
         let delays = self.rules * DELAY_WORDS;
-        (self.orders(self.rules).next_multiple_of(8) + delays).next_multiple_of(8)
+        (self.control_state(self.rules).next_multiple_of(8) + delays).next_multiple_of(8)
     }
 }

@@ -142,7 +142,10 @@ fn statistics_of_many_rules_are_compact_and_do_not_overlap() {
     );
     assert!((0..1_001).all(|rule| zone.delays(rule) == [[1, 0], [0, 1]][rule % 2]));
     for (rule, stat) in all {
-        assert_eq!((zone.count(rule, stat), zone.era(rule)), (1, 0));
+        assert_eq!(
+            (zone.count(rule, stat), zone.reset_generation(rule)),
+            (1, 0)
+        );
     }
 }
 

@@ -120,8 +120,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
             cold_path();
             return None;
         }
-        // The *era* is the number of the rule's resets, which is hashed into its keys.
-        let check = batch.sole_check(self, sole, zone.era(index.into()), value)?;
+        // The generation is the number of the rule's resets, which is hashed into its keys.
+        let check = batch.sole_check(self, sole, zone.reset_generation(index.into()), value)?;
         let start = self.start_sample();
         // A sampled request, or one in a zone that a reload has replaced, is marked as rare.
         let progress = batch.run_sole(
