@@ -1,10 +1,4 @@
-//! Calendar months in UTC, numbered from January 1970, for windows that reset on the first of each
-//! month.
-//!
-//! A rule with `window: calendar_month` uses a month as its epoch, the interval for which the
-//! counter table keeps one count. The window arithmetic assumes that all epochs have one length.
-//! [`split`] therefore presents every month as 31 days long, and lets a shorter month start part of
-//! the way in. The time until the reset is then always that length minus the offset.
+//! Calendar months in UTC, numbered from January 1970, as the epochs of a window.
 
 use gabion_rule::limits::CALENDAR_MONTH_NS;
 
@@ -27,8 +21,9 @@ pub(crate) fn start_ns(month: u64) -> u64 {
     (days - DAYS_TO_1970).saturating_mul(DAY_NS)
 }
 
-/// The month of `now_ns`, and the offset into it. Offsets are shifted so that every month ends at
-/// [`LONGEST_NS`]: a month of 30 days starts at an offset of one day.
+/// The month of `now_ns`, and the offset into it. The window arithmetic assumes that all epochs
+/// have one length, so offsets are shifted until every month ends at [`LONGEST_NS`]: a month of 30
+/// days starts at an offset of one day.
 #[cold]
 pub(crate) fn split(now_ns: u64) -> (u64, u64) {
     // `CALENDAR_MONTH_NS` is the mean length of a month, and month n starts within four days of n

@@ -1,12 +1,7 @@
-//! Fast division by a divisor that is fixed when the rule is loaded: one multiplication and one
-//! correction.
-//!
-//! Every decision divides the current time by the length of its rule's time bucket, to find which
-//! bucket to count in. A hardware division is much slower than a multiplication, so `Divisor`
-//! multiplies by a precomputed reciprocal instead. The module also has the crate's narrowing
-//! conversions.
+//! Division by a divisor that is fixed when the rule is loaded, and narrowing conversions.
 
-/// Divides `u64` by a fixed divisor, exactly.
+/// Divides `u64` by a fixed divisor, exactly. Every decision divides the time by the length of a
+/// bucket, and multiplying by a reciprocal is much faster than a hardware division.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Divisor {
     by: u64,

@@ -1,19 +1,8 @@
-//! The values that an adapter and the gossip thread exchange under `pace: exact`.
+//! The values that an adapter and the gossip thread exchange under `pace: exact`, and for queues
+//! and concurrency limits. The protocol between members is in `docs/spec/exact.md`.
 //!
-//! Normally each member of the cluster decides from its own copy of the counts, which lags behind.
-//! Under `pace: exact` one member, the key's *owner*, grants the key's quota to all others instead,
-//! so the lag cannot cause over-admission. For one request:
-//!
-//! 1. The adapter suspends the request, and submits a [`Claim`] for each counter to the gossip
-//!    thread.
-//! 2. The gossip thread asks the owner, and returns a [`Ruling`]. If the owner does not answer
-//!    within the [`Timeout`], the member decides from its own counts, which is a [`Lapse`].
-//! 3. A grant keeps its hits from other requests for as long as its [`Hold`] says. The adapter then
-//!    reports an [`Ending`], which tells the owner whether the hits were charged.
-//!
-//! The protocol between members is in `docs/spec/exact.md`.
-//!
-//! Rules with a queue or a concurrency limit use the same values.
+//! The adapter suspends a request and submits a [`Claim`] for each counter. The gossip thread asks
+//! the key's owner and returns a [`Ruling`]. After a grant, the adapter reports an [`Ending`].
 
 use gabion_rule::Key;
 

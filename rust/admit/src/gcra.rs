@@ -1,18 +1,13 @@
 //! Token bucket arithmetic, by the generic cell rate algorithm (GCRA).
 //!
-//! The counter table stores the buckets, and calls `GcraPlan` to decide each charge. The gossip
-//! thread uses the same plan to account for the hits of other members. Nothing here has state.
-//!
 //! A bucket stores one number: its theoretical arrival time (TAT), at which it is full again. Its
 //! *debt* is max(0, TAT - now). If one hit takes T to refill, h hits are admitted when debt + h * T
 //! <= burst * T, and the TAT becomes now + debt + h * T. At 10 hits a second with a burst of 5, a
 //! bucket that owes 350 ms admits one more hit, but not two.
 //!
 //! Time is measured in *ticks* of the rule's own clock. A hit is exactly 2^k ticks, so rates have
-//! no rounding error that could add up.
-//!
-//! Members *replay* a bucket: they exchange when its hits happened, and each member recomputes the
-//! debt from those times.
+//! no rounding error that could add up. Members *replay* a bucket: they exchange when its hits
+//! happened, and each member recomputes the debt from those times.
 // defines: adm-10
 
 use crate::Reading;
@@ -24,8 +19,8 @@ use crate::limits::{
 
 /// A token bucket with precomputed constants.
 ///
-/// *Debt* is max(0, TAT - now) in ticks: the capacity that is used and not yet refilled. *Depth* is
-/// the burst in ticks.
+/// Its *debt* is the capacity that is used and not yet refilled, and its *depth* is the burst. Both
+/// are in ticks.
 ///
 /// nginx hashes the `Debug` output into the names of its zones, so a reload that changes a field
 /// gets new memory.

@@ -1,20 +1,5 @@
-//! Formats the rate-limit response headers, so that nginx, Envoy, gabiond and the library all send
-//! the same ones.
-//!
-//! When a policy loads, the caller prepares a `RuleText` for each rule. After a decision it passes
-//! that and the counter's state (`Shown`) to `headers`, which hands each header to a callback. For
-//! a rule `per-ip` of 100 hits a minute, the two IETF headers look like this:
-//!
-//! ```text
-//! RateLimit-Policy: "per-ip";q=100;w=60
-//! RateLimit: "per-ip";r=41;t=30
-//! ```
-//!
-//! Under `pace: strict`, each member of a cluster may use only a *share* of the limit. A
-//! denial by that share is marked, because the limit itself has not been reached.
-//!
-//! The remaining count never exceeds the limit, `Retry-After` is at least 1, and formatting does
-//! not allocate. The caller chooses which headers are sent.
+//! Formats the rate-limit response headers without allocating, so that all adapters send the same
+//! ones. The remaining count never exceeds the limit, and `Retry-After` is at least 1.
 
 use arrayvec::ArrayVec;
 use gabion_rule::Rule;
@@ -27,7 +12,7 @@ use crate::{Reading, retry_after_seconds};
 pub struct Families {
     /// `X-RateLimit-Limit`, `-Remaining` and `-Reset`, and `-Denied-On` for a share denial.
     pub x: bool,
-    /// `RateLimit` and `RateLimit-Policy`.
+    /// `RateLimit` and `RateLimit-Policy`, such as `"per-ip";r=41;t=30` and `"per-ip";q=100;w=60`.
     pub ietf: bool,
     /// `Retry-After` on a denial.
     pub retry_after: bool,

@@ -1,13 +1,8 @@
 //! The arithmetic of a verdict: window sums, token buckets, remaining quota, reset and retry times.
 //!
-//! The arithmetic is pure, uses only integers, and neither overflows nor panics for a validated
-//! rule, so every member computes the same answer from the same inputs. The counters themselves are
-//! in `gabion-table`, which calls this crate to interpret them. The crate also divides a limit
-//! among members (pacing) and formats response headers.
-//!
-//! A *hit* is a unit of cost, by default one per request. *Local* hits are those that this member
-//! admitted, and *remote* hits are the sum over all other members. [`Plan`] is the entry point: it
-//! is either a [`WindowPlan`] or a token bucket ([`GcraPlan`]), and both yield a [`Verdict`].
+//! It is pure, uses only integers, and neither overflows nor panics for a validated rule, so every
+//! member computes the same answer from the same inputs. [`Plan`] is the entry point. *Local* hits
+//! are the hits that this member admitted, and *remote* hits are the sum over its peers.
 
 #![forbid(unsafe_code)]
 

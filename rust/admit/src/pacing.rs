@@ -1,31 +1,23 @@
-//! Pacing: how members divide a window's limit, as set by a rule's `pace`.
-//!
-//! The members of a cluster learn of each other's hits with a delay, during which they can all
-//! spend the same quota. To limit that, the counter table checks each charge against [`Pacing`],
-//! the rule's setting.
-//!
-//! With `fast`, the default, a member admits while its own hits, the remote hits that it knows and
-//! the new hits fit the limit. Hits that are not replicated yet therefore cause over-admission.
-//! `strict` also restricts each member to a *share*, and so can deny below the limit. It applies to
-//! windows only.
-//!
-//! With `strict`, each member has a fixed share, assigned by its configured *ordinal* (an index
-//! from 0), and needs no replication. The cluster's hits in the time buckets that the window counts
-//! then never exceed the limit, despite loss, delay, partitions, restarts and joins. This assumes
-//! that tables have space, and that the clock of a restarted member is within 250 ms.
-//! `tests/strict_model.rs` checks a model of this exhaustively, and the simulator's `strict`
-//! checker runs on every seed.
-// defines: pace-1, pace-9
+//! How members divide a window's limit, as set by a rule's `pace`.
 
 use gabion_rule::Pace;
 
 /// How the members share a window's limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Pacing {
-    /// No shares.
+    /// A member admits while its own hits, the remote hits that it knows and the new hits fit the
+    /// limit. Hits that are not replicated yet therefore cause over-admission.
+    // defines: pace-1
     #[default]
     Fast,
-    /// A fixed share of the limit.
+    /// Each member is also restricted to a fixed *share*, and so can deny below the limit. The
+    /// share is assigned by the member's configured ordinal, and needs no replication.
+    ///
+    /// The cluster's hits in the buckets that the window counts then never exceed the limit,
+    /// despite loss, delay, partitions, restarts and joins. This assumes that tables have space,
+    /// and that the clock of a restarted member is within 250 ms. `tests/strict_model.rs` checks a
+    /// model of this exhaustively, and the simulator's `strict` checker runs on every seed.
+    // defines: pace-9
     Strict {
         /// The number of shares; at least 1.
         members: u32,

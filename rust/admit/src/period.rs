@@ -1,13 +1,4 @@
 //! The periods of fixed windows, and the priority of a rule when memory is full.
-//!
-//! A fixed or calendar window counts from zero again in each *period*, such as an hour or a month.
-//! A usage export asks for the counts of one period, usually after it has ended, so those counts
-//! are kept until the next period ends. `Periods` says when that is. spec: use-1
-//!
-//! Counts are kept in two places of bounded size: the table, in which requests charge one row per
-//! key, and the gossip node's *store*, which has the counts of all members. When either is full,
-//! `Priority` decides whose counts are evicted, so that a flood of keys under a short rate limit
-//! cannot erase a monthly quota.
 
 use std::ops::Range;
 
@@ -24,8 +15,9 @@ pub const DAY_NS: u64 = 86_400 * SECOND_NS;
 /// A key with at most this many hits is hardly used, like the keys that a flood invents.
 pub const FEW_HITS: u64 = 2;
 
-/// The periods of one fixed window. They are numbered from 1970, like the window's *epochs*, which
-/// are the intervals for which the table keeps one count.
+/// The periods of one fixed window, in each of which it counts from zero again. They are numbered
+/// like the window's epochs. A usage export usually asks for a period after it has ended, so its
+/// counts are kept until the next period ends. spec: use-1
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Periods {
     /// The window's length. `CALENDAR_MONTH_NS`, the mean length of a month, stands for calendar
@@ -86,7 +78,8 @@ pub fn length_ns(plan: &Plan) -> u64 {
     plan.as_window().map_or(0, |window| window.window_ns)
 }
 
-/// Decides which rule keeps its counts when the table or the node's store is full.
+/// Decides which rule keeps its counts when the table or the node's store is full, so that a flood
+/// of keys under a short rate limit cannot erase a monthly quota.
 ///
 /// The upper two priorities are for a window, or a token bucket's refill time, of more than a day.
 /// Within each pair, a rule for customers is higher: one that usage exports list (it is *billed*),

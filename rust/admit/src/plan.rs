@@ -1,14 +1,5 @@
-//! A rule's algorithm in precomputed form, and the questions that other crates ask about it.
-//!
-//! A `Plan` is built once per rule, when a policy loads. The counter table decides charges by it,
-//! and replication asks it how long counts matter. Most callers use the methods here rather than
-//! match on the variants, so they need not know which algorithm a rule has. The arithmetic of each
-//! algorithm is in a module of its own: `window`, and `gcra` for the token bucket, which uses the
-//! generic cell rate algorithm.
-//!
-//! Both algorithms divide time into epochs of equal length, numbered from 1970. A window keeps one
-//! count per epoch, so its epoch is one of its buckets, and a bucket is *closed* once its epoch has
-//! ended. A token bucket uses epochs only for replication.
+//! A rule's algorithm in precomputed form. Callers use its methods rather than match on the
+//! variants, so they need not know which algorithm a rule has.
 
 use crate::{GcraPlan, Pacing, WindowPlan};
 use gabion_rule::{Algorithm, Sliding};
@@ -119,8 +110,7 @@ impl Plan {
         self.as_bucket().map(GcraPlan::lineage)
     }
 
-    /// The longest time for which a hit can count. A token bucket keeps its used tokens as a
-    /// *debt*, in fractions of a hit called *ticks*. For a bucket this is the time in which the
+    /// The longest time for which a hit can count. For a token bucket this is the time in which the
     /// largest debt, [`GcraPlan::debt_max_ticks`], is refilled.
     pub fn lifetime_ns(&self) -> u64 {
         match self {
@@ -138,7 +128,9 @@ impl Plan {
         }
     }
 
-    /// The epoch (bucket number since the Unix epoch) that `now_ns` is in.
+    /// The epoch that `now_ns` is in. *Epochs* are equal intervals of cluster time, numbered from
+    /// 1970. A window's epoch is one of its buckets, and a token bucket uses epochs only for
+    /// replication.
     #[inline]
     pub fn epoch_of(&self, now_ns: u64) -> u64 {
         let (epoch, _) = match self {

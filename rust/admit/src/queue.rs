@@ -1,12 +1,7 @@
-//! The values that an adapter and the gossip thread exchange about a request that may wait in a
-//! queue, for a slot or for quota, instead of being denied.
+//! The values that an adapter and the gossip thread exchange about a request that waits in a queue.
 //!
-//! Queues reuse the protocol of `pace: exact`. There the adapter, which handles requests, suspends
-//! a request and submits a [`Claim`] for each counter that it needs. One member, the key's *owner*,
-//! grants or denies each claim. To wait in a queue, the adapter adds a [`Queueing`] to its claims.
-//! The answer is an ordinary [`Ruling`], whose reading encodes the [`Exit`] from the queue.
-//!
-//! A request's *turn* is the owner's grant, after which the request takes its slot or quota.
+//! Queues reuse the protocol of `pace: exact`. The adapter adds a [`Queueing`] to its claims, and
+//! the reading of the [`Ruling`] encodes the [`Exit`]. A request's *turn* is the owner's grant.
 
 use gabion_rule::Key;
 use gabion_rule::queue::{Queue, Tenant};
@@ -19,8 +14,8 @@ use crate::{Plan, Reading, Verdict};
 pub struct Place {
     /// Its size and timeout.
     pub queue: Queue,
-    /// Whether every request asks the key's owner. Otherwise requests ask only while a *mark*, a
-    /// replicated flag on the key ([`mark_id`]), shows that the key has waiters.
+    /// Whether every request asks the key's owner. Otherwise requests ask only while a mark
+    /// ([`mark_id`]) shows that the key has waiters.
     pub is_exact: bool,
     /// The tenant on whose behalf the request waits: a hash of its value of the rule's `fair_by`.
     /// Tenants are served in turn.
@@ -123,8 +118,8 @@ pub fn accrual_ns(
     if let Some(bucket) = plan.as_bucket() {
         let refill_ns =
             |hits: u64| bucket.ticks_to_ns(hits.saturating_mul(1 << bucket.tick_shift()));
-        // A tick is a fraction of a hit, and `short` is the hits that do not fit now. The first of
-        // them is partly refilled and arrives in `reset_ns`, which is 0 for a full bucket.
+        // `short` is the hits that do not fit now. The first of them is partly refilled and arrives
+        // in `reset_ns`, which is 0 for a full bucket.
         return match reading.reset_ns {
             0 => refill_ns(short),
             next_ns => refill_ns(short - 1).saturating_add(next_ns),

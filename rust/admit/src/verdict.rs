@@ -1,8 +1,4 @@
-//! The result of evaluating one counter: a [`Reading`] of its state, and a [`Verdict`] on the hits
-//! that a request asks for. Adapters turn these into status codes and response headers.
-//!
-//! Under `pace: strict`, each member may use only a *share* of the limit, so a request
-//! can be denied while the cluster still has quota.
+//! The result of evaluating one counter: a [`Reading`] of its state, and a [`Verdict`] on the hits.
 
 use crate::limits::SECOND_NS;
 

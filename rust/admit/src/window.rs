@@ -1,9 +1,5 @@
-//! The arithmetic of fixed and sliding windows: usage, remaining quota and waits.
-//!
-//! The counter table stores the counts, and calls `WindowPlan` to decide each charge.
-//!
-//! Cluster time is divided into epochs, each one bucket long and numbered from 1970. The table
-//! keeps a count per epoch, and a bucket is *closed* once its epoch has ended. spec: adm-1
+//! The arithmetic of fixed and sliding windows. Each bucket is one epoch of cluster time, numbered
+//! from 1970, and is *closed* once that epoch has ended. spec: adm-1
 //!
 //! A window of length W with buckets of length b has B = ceil(W / b) buckets, at most 64. The
 //! current epoch always counts, and the rule's [`Sliding`] says which closed buckets count too:
@@ -12,8 +8,7 @@
 //! - `strict` counts the last B, so no hit stops counting before W has passed.
 //! - `weighted` counts the last B, and prorates the oldest.
 //!
-//! For example, a minute in buckets of 10 s counts the current bucket and 5 closed ones under
-//! `live`, and 6 under the other two. Remote hits do not count until their epoch begins locally.
+//! Remote hits do not count until their epoch begins locally.
 // defines: adm-2, adm-4
 
 use crate::divide::{Divisor, clamp_u32, clamp_u64};

@@ -9,9 +9,6 @@
 //! So each counter gets a *mark*, which is a 32-bit fingerprint in a cache, at its first request,
 //! and later requests only find that mark. Losing a mark merely repeats the slower path, which
 //! finds that the name is already written.
-//!
-//! `gabion-observe` calls `attach` for each billed rule of a policy, and calls `forget_marks`
-//! whenever names are due again. The request path calls `name_customer`.
 // spec: use-7
 
 use std::fmt;

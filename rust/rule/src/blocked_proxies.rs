@@ -6,8 +6,7 @@
 //!
 //! The check evaluates each such rule for an imagined request of which only the address is known.
 //! It tries the first address of each range in the list and among the proxies, since two ranges
-//! overlap only if one contains the start of the other. `gabion-lists`, which loads the entries of
-//! lookups, runs the check.
+//! overlap only if one contains the start of the other.
 // spec: lkp-9
 
 use std::net::IpAddr;

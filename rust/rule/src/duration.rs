@@ -8,8 +8,6 @@
 //! A unit is required and a fraction of a nanosecond is rejected, so a printed duration parses to
 //! the same value. The exceptions are the named windows, `calendar_month` and `in_flight`, which
 //! parse only for the `window` and `bucket` settings.
-//!
-//! The module also has the helpers that shorten a setting's text for an error message.
 // defines: rule-2
 
 use std::fmt;

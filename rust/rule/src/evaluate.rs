@@ -1,8 +1,4 @@
-//! Evaluates a domain's rules against one request.
-//!
-//! For each rule, the result is either the counter key and the limit to check, or the reason why
-//! the rule was skipped. Nothing is counted here: `gabion-pipeline` calls this code for each
-//! request, and then charges the counters.
+//! Evaluates a domain's rules against one request, without counting anything.
 //!
 //! Every adapter follows this order. For each set of attributes, a rule is skipped if it:
 //!

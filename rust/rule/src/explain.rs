@@ -1,12 +1,7 @@
 //! Explains why a rule does not apply to a request, and finds rules that can never apply.
 //!
-//! The admin API uses this module to answer "why was this request not limited?". `explain` compares
-//! a descriptor with each rule's patterns, and `why_dropped` puts into words a reason that
-//! evaluation has already found, such as a failed condition. `never_apply` needs no request: it
-//! finds rules that another rule always overrides.
-//!
-//! The module reuses the table's own matching. This code allocates and scans every rule, so it is
-//! meant for diagnostics and not for the request path.
+//! The module reuses the table's own matching. It allocates and scans every rule, so it is meant
+//! for diagnostics and not for the request path.
 
 use std::fmt;
 

@@ -1,8 +1,6 @@
-//! Finds the rules that match a descriptor, without testing every rule.
-//!
-//! The rule table builds one index for its `match: all` rules and one for its `match: path` rules,
-//! and queries them for each descriptor. A `match: all` rule accepts its keys in any order, and a
-//! `match: path` rule only in the order written.
+//! Finds the rules that match a descriptor, without testing every rule. A `match: all` rule accepts
+//! its keys in any order, and a `match: path` rule only in the order written, so each kind has its
+//! own index.
 //!
 //! Rules are grouped by domain and keys, then by *signature*: which positions are exact, any, or a
 //! prefix of a given length. For example, `user=ann` and `user=bob` have one signature, and

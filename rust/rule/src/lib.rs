@@ -1,12 +1,8 @@
 //! Rate-limiting rules: rates, windows, matching, counter identity, keys and the policy file.
 //!
-//! The crate parses and validates rules, finds those that match a descriptor, and hashes
-//! descriptors into counter keys. The same configuration gives the same identities and digests on
-//! every member and in every version. Matching a descriptor and computing its key do not allocate.
-//! Counting happens elsewhere, and the crate does no I/O.
-//!
-//! Terms such as attribute, descriptor, domain and member have the meanings that the manual's
-//! glossary gives them, in `docs/concepts.md`.
+//! The same configuration gives the same identities and digests on every member and in every
+//! version. Matching a descriptor and computing its key do not allocate. The crate counts nothing
+//! and does no I/O. Its terms are those of the glossary in `docs/concepts.md`.
 //!
 //! A rule passes through these forms:
 //!

@@ -1,8 +1,6 @@
 //! Finds the lookups of a policy that follow a file or a URL, and says what rules do while one of
 //! them has not loaded.
 //!
-//! `gabion-lists` does the loading.
-//!
 //! If a source has invalid rows and the lookup has no complete list yet, it takes the valid rows,
 //! provided that there are at least `min_keys`, and marks them as *partial*. If a key is listed
 //! with two values, the first row counts as valid.

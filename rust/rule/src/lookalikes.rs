@@ -1,19 +1,9 @@
 //! Warns about values that look like patterns but are compared as plain text, and suggests a fix.
 //!
-//! Such a value would silently never match. The warning gives its location and what to write, and
-//! does not change its meaning: the rule is still accepted as written. The checks cover:
-//!
-//! - regular expressions, lists in one string, negations and comparisons;
-//! - stray spaces, misspelt methods and ranges of addresses;
-//! - typographic quotes, and invisible or full-width characters, also in keys and domains;
-//! - URLs, other routers' placeholders, and paths with a query or without a leading slash;
-//! - the notations of conditions, such as `4xx`, in descriptors, tiers, `known` and lookups, which
-//!   do not support them.
-//!
-//! A `match: request` rule that requires `status` also gets a warning, since it can never deny. A
-//! limit that reads a misspelling of a lookup's name gets one too.
-//!
-//! The checks are heuristics, and only produce warnings.
+//! Such a value, like a regular expression or `4xx` in a descriptor, would silently never match.
+//! The checks are heuristics, so the rule is still accepted as written. They also find a `match:
+//! request` rule that requires `status`, which can never deny, and a limit that reads a misspelling
+//! of a lookup's name.
 // defines: attr-14
 
 use std::net::IpAddr;

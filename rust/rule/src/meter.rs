@@ -1,9 +1,5 @@
 //! Rules that do more than count hits: `concurrency`, `reserve`, and limits beyond 32 bits.
 //!
-//! Under `concurrency` a request holds one slot of the limit until it ends, and under `reserve` it
-//! holds its estimated cost. The rule table keeps a `Meter` for each such rule, which tells the
-//! request path what is held and in which unit to count.
-//!
 //! Counters have 32 bits, so a larger limit is counted in *units* of several hits. The limits in
 //! [`crate::Algorithm`] and [`crate::Tier`] are then in units, rounded up. For example, a limit of
 //! 3 * 10^10 hits is counted as 3 * 10^8 units of 100 hits. The unit is hashed into the identity of

@@ -1,10 +1,7 @@
 //! Finds the limit of one request under a rule with `tiers` or `limit_from`.
 //!
-//! `tiers` selects one of several limits by the value of an attribute, such as a customer's plan.
-//! `limit_from` names an attribute whose value is itself a limit, and takes precedence over the
-//! tier. Either way the key keeps its counter, and only the limit that it is compared with differs.
-//! The request path calls `of_request` for the result, an `OwnLimit`. [`Checker`] validates the
-//! values of a lookup before requests use them as limits or tiers.
+//! `limit_from` takes precedence over the tier. Either way the key keeps its counter, and only the
+//! limit that it is compared with differs.
 //!
 //! A window simply compares its count with the key's limit. A token bucket, however, refills all
 //! its keys at one rate, so a bucket with either option counts *parts* of its burst, and a key's

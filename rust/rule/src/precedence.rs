@@ -9,9 +9,6 @@
 //! One rule *covers* another if it matches every descriptor that the other does: `user=*` covers
 //! `user=admin`. An unlimited rule exempts the descriptors that it matches from the rules that
 //! cover that unlimited rule. A `match: path` rule hides later path rules that it covers.
-//!
-//! The rule table applies these rules to each request. This module gives it `Replacing` and
-//! `covers`, and has two checks that run when the rules are loaded.
 // defines: rule-21
 
 use std::collections::BTreeMap;

@@ -1,15 +1,9 @@
-//! The inputs and results of evaluating rules against a request.
-//!
-//! A caller supplies the request's attributes as `Values`, and the hasher and run-time state as a
-//! `Context`. For each rule it gets either `Applies`, with the counter key to charge, or `Dropped`,
-//! with the reason why the rule was skipped. The module `evaluate` has the evaluation itself, and
-//! most public functions here are wrappers around it.
+//! The inputs and results of evaluating rules against a request. Nothing here locks or counts hits,
+//! and only [`Aside`] can allocate.
 //!
 //! One rule can *displace* others, through `replaces` or `last`. A request can have several
 //! descriptors, so the caller collects such rules in one [`Aside`], and `stands_aside` then says
 //! whether a rule is displaced.
-//!
-//! Nothing here locks or counts hits, and only [`Aside`] can allocate.
 
 use std::cell::RefCell;
 use std::fmt;

@@ -4,8 +4,7 @@
 //! CPU's first-level caches between two requests, so each allocation that a request reads costs a
 //! cache miss. A step holds only what an ordinary request needs, with every name resolved.
 //!
-//! A step is immutable, apart from `billed`, and lives in the rule table at its rule's index. The
-//! module `evaluate` runs it for each request. To *bind* an attribute is to resolve its name to an
+//! A step is immutable, apart from `billed`. To *bind* an attribute is to resolve its name to an
 //! index, so that a request needs no search by name.
 
 use std::collections::BTreeMap;

@@ -1,13 +1,5 @@
 //! The `tiers`, `limit_from` and `charge` options: limits that depend on an attribute, and
 //! deferred charges.
-//!
-//! With `tiers`, an attribute such as a customer's plan selects one of several limits. With
-//! `limit_from`, the attribute's value is itself the limit. Either way the rule keeps one counter
-//! for each key, and only the limit differs. `Tiers` is the validated option, and `BoundTiers` is
-//! the compact copy that requests read.
-//!
-//! With `charge`, a request is counted only once its response is known, for example to count only
-//! failed logins.
 
 use smallvec::SmallVec;
 

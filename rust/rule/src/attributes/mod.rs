@@ -1,19 +1,6 @@
 //! The attributes of a request. The adapter supplies the *raw* attributes, such as `path`, and a
-//! policy computes *derived* attributes from them.
-//!
-//! The section `attributes` of a policy declares the derived attributes: the client's address
-//! behind proxies, a captured part of another value, or the result of a table lookup. All adapters
-//! share this code, so they derive the same values.
-//!
-//! ```text
-//! attributes:
-//!   client_ip:
-//!     client_address: {trusted_proxies: [10.0.0.0/8, "preset:cloudflare"], ipv6_prefix: 64}
-//!   registry_id:
-//!     capture: {from: path, pattern: "/packages/*/{}/*"}
-//!   group:
-//!     lookup: {from: registry_id, values: {"42": acme, "7": umbrella}}
-//! ```
+//! policy computes *derived* attributes from them. All adapters share this code, so they derive the
+//! same values.
 //!
 //! A derived attribute shadows a raw one of the same name. Its inputs may be raw or derived, and
 //! may be declared in any order, but cycles are rejected. A configuration has at most 64 across all

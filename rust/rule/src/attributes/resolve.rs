@@ -1,16 +1,6 @@
-//! Computes the attributes of one request.
-//!
-//! The adapter supplies raw attributes through [`Source`].
-//!
-//! A [`Resolver`] lives for one request. It computes each derived attribute on first use and keeps
-//! it in a `OnceCell`, so it is computed at most once and without allocating. In the same way it
-//! caches the normal forms of the path and the host.
-//!
-//! This code is on the request path, so rare cases are kept out of line.
-//!
-//! Reading an attribute gives a `Found`. `Absent` means that the request does not have the
-//! attribute, and `Failed` that it could not be evaluated. Both pass on to whatever derives from
-//! it.
+//! Computes the attributes of one request, each on first use and without allocating. The normal
+//! forms of the path and the host are cached too. This code is on the request path, so rare cases
+//! are kept out of line.
 
 use std::cell::{Cell, OnceCell};
 use std::hint::cold_path;

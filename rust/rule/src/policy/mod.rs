@@ -1,9 +1,5 @@
-//! Parses the text of a policy file into validated rules.
-//!
-//! A policy file is one YAML document. `limits` is a list of rules, each a mapping of the options
-//! of [`RuleConfig`]. Three sections are optional: `flags` declares run-time switches, `attributes`
-//! declares values that are derived from a request, and `events` names a receiver of events.
-//! Scalars are read as written, without type coercion, and a key without a value counts as absent.
+//! Parses the text of a policy file, which is one YAML document, into validated rules. Scalars are
+//! read as written, without type coercion, and a key without a value counts as absent.
 //!
 //! Any error rejects the whole file. Each error gives the file, line, column and key path, and
 //! suggests a correction for a misspelling. Reading stops at the first error of syntax, and at the

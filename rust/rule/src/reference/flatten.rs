@@ -1,9 +1,8 @@
 //! Converts a tree of envoyproxy/ratelimit descriptors to a flat list of native rules.
 //!
-//! This is the last stage of reading that service's files. A node of the tree, a `Branch`, becomes
-//! a `match: path` rule whose descriptor is the chain of keys from the root. For example, `user`
-//! below `plan=free` gives a rule for `plan=free, user=*`. What a native rule cannot express goes
-//! into its `reference` option.
+//! A node of the tree becomes a `match: path` rule whose descriptor is the chain of keys from the
+//! root. For example, `user` below `plan=free` gives a rule for `plan=free, user=*`. What a native
+//! rule cannot express goes into its `reference` option.
 //!
 //! Only the first path rule that matches applies, so rules are ordered as the service tries them: a
 //! level's exact values, its wildcards as written, then the key alone, each followed by everything

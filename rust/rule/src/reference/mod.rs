@@ -1,10 +1,6 @@
 //! Translates the configuration files of envoyproxy/ratelimit, the *reference service*, into native
-//! rules.
-//!
-//! The files form one tree of descriptors for each domain. `read` parses a file, `tree` combines
-//! the files, and `flatten` turns the nodes into rules with `match: path` and the `reference`
-//! option. `search` matches a descriptor against those rules as the service does, so a descriptor
-//! gets the same single limit.
+//! rules with `match: path`, under which a descriptor gets the same single limit as in that
+//! service.
 //!
 //! - A descriptor's *composite key* is `key_value`, or `key` if it has no value. For each entry of
 //!   a request, the search takes the child named `key_value`, else the first child whose `*`

@@ -1,12 +1,7 @@
 //! Parses one envoyproxy/ratelimit configuration file into a tree of descriptors.
 //!
-//! This is the first stage of running that service's files unchanged. A file defines one domain,
-//! whose `descriptors` nest, and each descriptor becomes a `Branch`. Later stages combine the files
-//! and convert the branches to native rules.
-//!
-//! An error rejects the file, whereas a notice only tells the operator about a setting that has no
-//! effect or a surprising one. Each key is used, rejected, or mentioned in a notice, except the
-//! top-level `name`, which is accepted and ignored.
+//! Each key is used, rejected, or mentioned in a notice, except the top-level `name`, which is
+//! accepted and ignored.
 
 use std::collections::BTreeSet;
 

@@ -1,13 +1,8 @@
 //! Builds a [`Snapshot`] from keys and values. `snapshot` describes the layout.
 //!
-//! A snapshot is one immutable version of a lookup's entries. The code that reads a file, a URL or
-//! a policy calls `add` for each entry, and then `finish`. To keep the valid rows of a faulty list,
-//! it calls `remove_repeats` and `build` instead.
-//!
-//! A text key is stored as a keyed hash. The hashes are sorted, and a small index points into them
-//! by their leading bits. Networks can nest, so they are flattened into disjoint ranges in which
-//! the most specific network wins. For example, `10.0.0.0/8` and `10.1.0.0/16` give three ranges,
-//! of which the middle one has the value of the /16.
+//! Networks can nest, so they are flattened into disjoint ranges in which the most specific network
+//! wins. For example, `10.0.0.0/8` and `10.1.0.0/16` give three ranges, of which the middle one has
+//! the value of the /16.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -12,10 +12,9 @@
 //!
 //! Numbers are little-endian. Every read is bounds-checked, so damage cannot crash a request.
 //!
-//! A lookup maps a request's value to another, such as an API key to a plan. `builder` writes the
-//! bytes, and requests search them in place. A text key is hashed, the hash selects a bucket of the
-//! index, and the few hashes of that bucket are scanned. An address is found by a binary search for
-//! the last range that starts at or before it.
+//! A text key is hashed, the hash selects a bucket of the index, and the few hashes of that bucket
+//! are scanned. An address is found by a binary search for the last range that starts at or before
+//! it.
 
 use std::fmt;
 use std::net::IpAddr;

@@ -5,9 +5,6 @@
 //! the wrong customer or for none, and usage exports report a gap. The keys are kept in a Bloom
 //! filter of fixed size, in which each key sets a few bits of one word, so that a request needs one
 //! atomic operation.
-//!
-//! `gabion-lists` opens the filter when the list may be stale, tests the keys of the next version
-//! against it, and then closes it.
 // spec: use-14
 
 use std::sync::OnceLock;
