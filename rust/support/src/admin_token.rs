@@ -1,8 +1,4 @@
 //! The admin token, which a caller of the admin API needs to change anything or to see clients.
-//!
-//! A configuration can name a file with the token. Otherwise the member generates a token, and
-//! keeps it in a private file of the [state directory](crate::state_directory). All members of one
-//! user share that file, so the user's commands need not know which member they call.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -71,7 +67,8 @@ impl std::fmt::Debug for AdminToken {
     }
 }
 
-/// The file with the generated token of one user.
+/// The private file with the token that a member generates if its configuration names none. All
+/// members of one user share it, so the user's commands need not know which member they call.
 #[derive(Clone, Debug)]
 pub struct GeneratedFile {
     directory: PathBuf,

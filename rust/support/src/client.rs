@@ -1,6 +1,4 @@
-//! The parts of an HTTP client that the download of lists and the webhook for events share.
-//!
-//! Errors are plain strings, since they are only logged or shown in the status.
+//! The HTTP client of lists and webhooks. Errors are strings, since they are only logged or shown.
 
 mod trust;
 

@@ -2,8 +2,6 @@
 //!
 //! Only regular files of a bounded size are read, so that a wrong path cannot block a start or a
 //! reload, or exhaust memory. Errors never quote contents, which may be secret.
-//!
-//! [`decoder`] is the only place where bytes become text.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -74,8 +72,6 @@ pub fn text(path: &str, max_bytes: u64) -> Result<String, String> {
 ///
 /// # Errors
 /// The file cannot be read or is malformed.
-///
-/// Gossip is the traffic between the members of a cluster.
 pub fn key_ring(path: &str) -> Result<KeyRing, String> {
     KeyRing::parse(&text(path, SECRET_BYTES)?).map_err(|error| error.to_string())
 }
@@ -111,7 +107,8 @@ pub fn named<T>(path: &Path, read: impl FnOnce(&str) -> Result<T, String>) -> Re
 }
 
 /// Reads a text as UTF-8 without a byte-order mark, even if Windows has saved it as UTF-16. Bytes
-/// that are not valid UTF-8 pass unchanged, so that the parser can name their line.
+/// that are not valid UTF-8 pass unchanged, so that the parser can name their line. This is the
+/// only place where bytes become text.
 pub fn decoder(input: impl Read) -> impl Read {
     DecodeReaderBytesBuilder::new()
         .utf8_passthru(true)

@@ -1,8 +1,5 @@
 //! Returns freed memory to the system after large work. The allocator would otherwise keep it, so
 //! one large admin page or reload would raise a member's resident size for good.
-//!
-//! gabiond also calls `fix_thresholds` at its start. That keeps large blocks out of glibc's heap,
-//! so that each returns to the system as soon as it is freed.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};

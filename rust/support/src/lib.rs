@@ -1,5 +1,4 @@
-//! The small services that several crates share: reading and watching files, an HTTP client, log
-//! throttles and heap trimming. Nothing here knows about requests or counters.
+//! Small services that several crates share. Nothing here knows about requests or counters.
 
 #![forbid(unsafe_code)]
 

@@ -1,8 +1,6 @@
-//! Formats a list of names for a message to an operator, such as the peers that do not answer.
-//!
-//! A cluster can have thousands of peers or rules, so only the first few are named.
+//! Formats a list of names for a message to an operator.
 
-/// The most names in one sentence.
+/// The most names in one sentence. A cluster can have thousands of peers or rules.
 pub const NAMES_SHOWN: usize = 3;
 
 /// Sorts the names, drops duplicates and joins them, as in `a, b, c and 4 more`. `None` for no

@@ -3,9 +3,6 @@
 //! Polling by path works on any file system and for any kind of update: a write in place, a rename,
 //! or a symlink swap as in a Kubernetes ConfigMap. A change is reported only when two consecutive
 //! polls agree, so that a file is not read while it is being written.
-//!
-//! The thread that reloads a configuration sleeps for `Watch::pause` and then calls
-//! `Watch::is_due`. If that returns true, it calls `Watch::mark_loaded` and reads the files.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::Metadata;

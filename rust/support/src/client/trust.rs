@@ -1,5 +1,4 @@
-//! Verifies the certificate of an HTTPS server, against `ca_file` or else the system's roots. spec:
-//! lkp-3
+//! Verifies an HTTPS server's certificate against `ca_file` or the system's roots. spec: lkp-3
 
 use std::path::Path;
 use std::sync::Arc;
