@@ -1,6 +1,4 @@
 //! The module's bounds and defaults, with units in their names.
-//!
-//! They are in one file so that every table, queue and wait has a bound that is easy to find.
 
 /// Smallest zone: the header, the statistics and one set of rows for a few rules.
 pub const ZONE_BYTES_MIN: u64 = 64 << 10;

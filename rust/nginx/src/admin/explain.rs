@@ -1,8 +1,4 @@
 //! The admin API's `explain`: shows how a described request would be decided, without charging it.
-//!
-//! There is no nginx request and no location here, only the descriptors that the operator has
-//! given. They are matched against every rule of their domain, and previewed against the live
-//! counters. The library renders the result.
 
 use std::convert::Infallible;
 

@@ -1,10 +1,7 @@
 //! Converts between the values that nginx counts and their text in the admin API.
 //!
 //! The two differ mainly for `$binary_remote_addr`, whose 4 or 16 bytes an operator reads and types
-//! as an IP address. So the functions here look up the template that a key comes from.
-//!
-//! `encode` runs when a request's key is sampled or denied. `decode` runs when an operator names a
-//! key in an admin request, and must give the bytes that requests have, or the hash would name
+//! as an IP address. Decoding must give the bytes that requests have, or the hash would name
 //! another counter.
 
 use std::fmt::Write as _;

@@ -1,9 +1,7 @@
 //! Presents an nginx instance to the library, and arranges its status by zone for `gabion_status`.
 //!
-//! Any worker can report. Counts come straight from the zones, and the state of gossip from the
-//! JSON that the leader publishes in the first zone of shared memory. A [`View`] holds a
-//! configuration and its zones. A [`Member`] adds one reading of that JSON, and implements the
-//! library's [`Instance`], on which the admin API and the metrics are built.
+//! Counts come straight from the zones, and the state of gossip from the JSON that the leader
+//! publishes in the first zone, so any worker can report.
 
 use std::sync::Arc;
 

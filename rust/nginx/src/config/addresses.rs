@@ -1,9 +1,5 @@
 //! What the configuration's text says about clients' addresses: which variables pass one on, and
 //! which proxies realip trusts. spec: ban-18, ban-20, ban-21
-//!
-//! A ban of a network must find the client's address in a request. Behind a proxy, that address
-//! often reaches a rule's key only through a chain of `map` and `set`. `lint::addresses` follows
-//! those chains once, when the configuration loads, and stores the result here.
 
 use std::collections::{BTreeMap, BTreeSet};
 

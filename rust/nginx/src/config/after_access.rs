@@ -1,7 +1,7 @@
 //! `gabion_after_access`: which limits wait until a request is authenticated.
 //!
-//! Limits usually run before nginx's access checks. One whose key comes from `auth_request_set`
-//! must run after them. The directive takes `on`, `off`, or the names of rules, domains and zones.
+//! Limits usually run before nginx's access checks, but a limit whose key comes from
+//! `auth_request_set` must run after them.
 
 use gabion_rule::Place;
 use gabion_rule::policy::yaml::nearest;

@@ -1,7 +1,6 @@
 //! Templates of `gabion_reject_body`: parsing, and escaping variables for the content type.
 //!
-//! The body of a rejection can include request values, which a client controls. Each variable is
-//! therefore escaped, so that its value cannot break out of a JSON string or add markup.
+//! A client controls the values, so they must not break out of a JSON string or add markup.
 //!
 //! In JSON the escaping depends on the position. In `{"rule": "$a", "left": $b}`, `$a` is escaped
 //! as a part of a string. `$b` becomes a whole value: `5` stays a number, and `x` becomes `"x"`.

@@ -1,12 +1,7 @@
 //! The rules of one configuration: bound to nginx variables, validated and assigned to zones.
 //!
-//! `Catalog::build` runs in nginx's master while a configuration loads. It joins the rules of
-//! `gabion_limit_rule` directives with those of `gabion_rules_file`, and finds the nginx template
-//! for each part of their keys. It then compiles the rules for matching, and plans each zone.
-//!
 //! A zone's layout does not depend on the order of its rules, and two rules never share counters by
-//! accident. The name of a zone's shared memory changes whenever its layout does, so nginx reuses
-//! only compatible memory on a reload.
+//! accident.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

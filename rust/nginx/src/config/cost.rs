@@ -1,9 +1,5 @@
-//! The `cost=`, `reserve=` and `charge=` options of `gabion_limit_rule`.
-//!
-//! `cost=` is the number of hits that a request counts for. `reserve=` is an estimate that is held
-//! from admission until the response, when the real cost replaces it. `charge=response` is the same
-//! as `reserve=0`. This file parses the options, and refuses combinations that would read a
-//! variable before it has a value.
+//! Parses the `cost=`, `reserve=` and `charge=` options of `gabion_limit_rule`, and refuses
+//! combinations that would read a variable before it has a value.
 
 use gabion_rule::cost;
 use gabion_rule::{Holds, Meter, Rule, amounts};

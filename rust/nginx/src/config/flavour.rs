@@ -1,9 +1,7 @@
 //! Detects nginx builds that share a version and module signature but differ in structure layout.
 //!
 //! nginx's own check accepts a module built for any of these *flavours*, and a module built for the
-//! wrong one would read fields at the wrong offsets. So when a configuration loads, `ffi::guard`
-//! finds the flavour of the build and that of the running binary, and compares them with
-//! `mismatch`. The error names the release file to use instead.
+//! wrong flavour would read fields at the wrong offsets.
 
 /// A family of nginx builds with the same structure layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

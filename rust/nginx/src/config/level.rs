@@ -1,7 +1,5 @@
 //! The directives of `http`, `server` and `location`: which rules apply, and how a denial looks.
 //!
-//! Each such block is a *level*, and has one `Level`.
-//!
 //! As in `limit_req`, a level that names rules replaces all of its parent's. Every other directive
 //! is inherited separately. Rule names are looked up only after parsing.
 

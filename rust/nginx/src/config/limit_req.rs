@@ -1,9 +1,8 @@
 //! The syntax and arithmetic of nginx's `limit_req`, for the zones of [`crate::config::stock`].
 //!
-//! `gabion_limit_req` must reject and delay exactly as `limit_req` does, but its counters are the
-//! library's token buckets, which the cluster shares. This file parses the directive, and converts
-//! a bucket's reading into nginx's terms for each request. A bucket's *depth* is nginx's burst plus
-//! the first request. A zone is replicated as precisely as its smallest burst needs.
+//! `gabion_limit_req` must reject and delay exactly as `limit_req` does, but its counters are token
+//! buckets that the cluster shares. A bucket's *depth* is nginx's burst plus the first request. A
+//! zone is replicated as precisely as its smallest burst needs.
 //!
 //! nginx describes a bucket by its *excess*: the requests ahead of this one that have not drained
 //! yet, in thousandths. With `rate=2r/s burst=5 delay=1`, the fourth of several simultaneous

@@ -1,14 +1,10 @@
 //! Warnings about a configuration that nginx accepts, but that does not do what its author meant.
 //!
-//! The lints read an outline, which is the configuration's text parsed a second time (see
-//! [`outline`]). Each returns its warnings as text, and none changes a decision. spec: pol-25
+//! The lints read an [`outline`], return their warnings as text, and change no decision.
+//! spec: pol-25
 //!
-//! Most lints have a submodule. This file has their shared helpers, and the small lints: a
-//! forgotten `gabion_` prefix, keys that cannot be shared, bans of shared counters, and an unused
-//! rules file.
-//!
-//! A *family* is `limit_req` or `limit_conn`, each of which this module mirrors under the prefix
-//! `gabion_`. In the names below, *ours* is the prefixed directive and *theirs* is nginx's own.
+//! In the names below, *ours* is a directive with the prefix `gabion_`, and *theirs* is nginx's
+//! own.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,4 @@
 //! The directives of the `http` and `stream` levels, which together configure the whole instance.
-//!
-//! An invalid or repeated directive is rejected with its value and a fix. The files that directives
-//! name are read here.
-//!
-//! Workers share the settings and only read them. Directives of a server or location are in
-//! `level`.
 
 mod attributes;
 mod events;

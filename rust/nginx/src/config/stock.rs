@@ -1,13 +1,10 @@
 //! The directives that mirror nginx's own `limit_req` and `limit_conn`: zones, limits and levels.
 //!
-//! At the end of the block, `Zones::add_to` translates each declared zone into an ordinary rule in
-//! a zone of its own, so that the rest of the module replicates it like any other.
+//! Each declared zone becomes an ordinary rule in a zone of its own, so that it is replicated like
+//! any other rule. nginx lets each level give one zone a different burst or number of connections.
+//! The rule has the largest of them, and each level passes its own with every request.
 //!
-//! nginx lets each level give one zone a different burst or number of connections. The rule has the
-//! largest of them, and each level passes its own with every request.
-//!
-//! *Stock* means these directives of unmodified nginx, and each of the two is a [`Family`]. A site
-//! migrates by adding the prefix `gabion_`, so syntax and defaults follow nginx's.
+//! A site migrates by adding the prefix `gabion_`, so syntax and defaults follow nginx's.
 
 use std::collections::{BTreeMap, BTreeSet};
 

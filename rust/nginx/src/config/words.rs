@@ -1,15 +1,8 @@
 //! Parses `gabion_limit_rule NAME BINDING... [setting=value]... [dry_run] [last]`.
 //!
-//! The result is a [`RuleConfig`], so a rule means the same as it does in YAML. Unknown words are
-//! rejected with a fix. Templates stay text, for nginx to compile later.
-//!
-//! The directive's arguments are its *words*. A binding is a word that gives the rule one part of
-//! its key (a descriptor), and the template, a text with nginx variables, that supplies the value.
-//! For example, in `gabion_limit_rule api $remote_addr user:$http_x_user rate=10r/s`, the two
-//! bindings have the keys `remote_addr` and `user`.
-//!
-//! A rules file can define rules too. A directive with the name of such a rule only adds nginx's
-//! side to it, such as conditions and a zone (see `RuleWords::bare`).
+//! The result is a [`RuleConfig`], so a rule means the same as it does in YAML. A binding gives the
+//! rule one part of its key, and the template that supplies the value. For example, the bindings in
+//! `gabion_limit_rule api $remote_addr user:$http_x_user` have the keys `remote_addr` and `user`.
 
 use std::collections::BTreeMap;
 

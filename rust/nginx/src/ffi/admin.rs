@@ -1,11 +1,8 @@
 //! `gabion_admin`: serves the admin API below a location's prefix.
 //!
 //! The handler runs before the content phase, so that it can wait on a timer for another worker,
-//! and so that it also covers the location's `limit_except` and `if` blocks.
-//!
-//! The library implements the API. This file translates the nginx request, checks the token,
-//! and sends the library's response. The worker must never block, so a write or a slow page
-//! suspends the request, and the handler polls for the result every 10 ms.
+//! and so that it also covers the location's `limit_except` and `if` blocks. The worker must never
+//! block, so a write or a slow page suspends the request, and the handler polls for the result.
 
 use std::sync::{LazyLock, OnceLock};
 use std::task::Poll;

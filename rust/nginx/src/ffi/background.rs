@@ -1,9 +1,7 @@
 //! Prepares slow admin pages on short-lived threads, so that the worker goes on serving.
 //!
-//! A page that asks the peers blocks until they answer, and nginx's worker has only one thread for
-//! all its requests. So `ffi::admin` calls `poll` from a timer until the page is ready. The jobs
-//! are kept here rather than in the request, because a client can leave while its thread still
-//! runs.
+//! A page that asks the peers blocks until they answer. The jobs are kept here rather than in the
+//! request, because a client can leave while its thread still runs.
 
 use std::cell::{Cell, RefCell};
 use std::task::Poll;

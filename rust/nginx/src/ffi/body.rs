@@ -1,9 +1,7 @@
 //! Bodies of rejections: compiled with the configuration, rendered in the request's pool.
 //!
-//! `gabion_reject_body` is a template whose variables can hold a client's text.
-//! `crate::config::body` splits it into literals and single variables, and chooses an escaping for
-//! each from the content type. Each part is compiled separately, so that `render` can escape the
-//! variables and leave the literals alone.
+//! Each part of a template is compiled separately, so that `render` can escape the variables and
+//! leave the literals alone.
 
 use super::log;
 use super::parser::Conf;

@@ -1,10 +1,8 @@
 //! Turns the directives that were read (the [`Draft`]) into a running configuration ([`Ready`]).
 //!
-//! This takes two steps. [`end_block`] runs at the end of `http` and of `stream`. It builds the
-//! catalog of the rules so far and compiles their templates, which is only possible inside the
-//! block that defines those variables. [`finish`] runs once nginx has read all blocks, since `http`
-//! and `stream` share one catalog. It checks the settings as a whole, gives each server and
-//! location its final rules, and declares the shared memory.
+//! [`end_block`] compiles templates at the end of `http` and of `stream`, since that is only
+//! possible inside the block that defines their variables. [`finish`] runs once nginx has read all
+//! blocks, since `http` and `stream` share one catalog.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,11 +1,7 @@
 //! The module's part of an nginx configuration, and the dispatch of its directives.
 //!
-//! [`MainConf`] exists once and is shared by `http` and `stream`. Directives fill its [`Draft`],
-//! from which `build` makes the [`Ready`] that workers use. [`LocConf`] exists for each level:
-//! `http`, a server, a location, or an `if`. `resolve` turns a level's directives into [`Limits`],
-//! whose flags are computed in advance so that a request need not inspect its rules.
-//!
-//! A bucket is one `gabion_limit_req`, and a cap is one `gabion_limit_conn`.
+//! The flags of a level's [`Limits`] are computed in advance, so that a request need not inspect
+//! its rules.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,10 +1,5 @@
-//! Connects an nginx request to the [`Evaluator`].
-//!
-//! The evaluator knows nothing of nginx's API. [`Context`] implements its [`RequestContext`] by
-//! reading variables, clocks and addresses from an HTTP request or a stream session. The files that
-//! decide, suspend and answer a request add their methods to the same type.
-//!
-//! A context lasts for one call of a handler.
+//! Connects an HTTP request or a stream session to the [`Evaluator`], which knows nothing of
+//! nginx's API.
 
 use std::cell::Cell;
 use std::net::IpAddr;

@@ -1,10 +1,8 @@
 //! Safe access to nginx's globals: the active *cycle*, which is nginx's name for one loaded
 //! configuration, and the flags that describe this process.
 //!
-//! These globals are C statics, which Rust can read only in `unsafe` code, so the reads are
-//! collected here. Timers and hooks, which have no request, use `Cycle::active` to find the
-//! module's configuration (`Ready`). During a reload the active cycle is still the old one, which
-//! is how the new configuration finds its predecessor.
+//! During a reload the active cycle is still the old one, which is how the new configuration finds
+//! its predecessor.
 
 use std::ffi::{CStr, c_void};
 use std::ptr;

@@ -1,8 +1,5 @@
 //! Suspends a request on an nginx timer, and watches for its client to leave.
 //!
-//! A request is *delayed* for a known time by a token bucket. It is parked while it waits for a
-//! key's owner or in a queue (see `flight`). Both kinds have their write handler here.
-//!
 //! A phase handler suspends a request by returning `NGX_AGAIN`. nginx then calls the request's
 //! write handler on each write event of the connection, and by default that handler would run the
 //! phases again. The handler here keeps the request waiting instead, until its timer has fired or

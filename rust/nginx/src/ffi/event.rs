@@ -1,9 +1,5 @@
 //! nginx's events: timers, posted events, and watching a socket.
 //!
-//! An event is nginx's structure with a handler, which the worker's event loop calls when a timer
-//! expires, when the event is posted, or when a socket is ready. The module uses events to delay
-//! and wake requests, for its periodic work, and for its socket between workers.
-//!
 //! The calls are sound only if no event is freed while it is on one of nginx's lists. nginx takes
 //! the events of a connection off those lists when it closes the connection. The module's own
 //! events last as long as the process, or are [disarmed](Event::disarm) when they are dropped.

@@ -1,9 +1,6 @@
 //! Suspends requests that must wait, and keeps what admitted requests hold. spec: exa-7, slt-6
 //!
-//! The pipeline's [`Lifecycle`] tracks a request from its decision to its end: its slots under
-//! concurrency limits, its grants (quota from the member that owns an exact key), and the charges
-//! that await the response. A request has one life cycle for each stage and location that decides
-//! it. An admitted one is called a [`Flight`] here.
+//! A request has one [`Lifecycle`] for each stage and location that decides it.
 //!
 //! 1. [`Context::begin_flight`] finds that the request needs an owner's grant or must queue. It
 //!    parks the request: it sends the claims to the leader under a ticket, and the phase handler

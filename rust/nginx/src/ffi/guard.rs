@@ -1,12 +1,8 @@
 //! Refuses an nginx whose structures differ from those that the module was compiled against.
 //!
 //! nginx checks only a module's version and signature, which patched builds share with upstream.
-//! This file finds out which build is running, and [`crate::config::flavour`] compares the two.
-//!
-//! `tables::begin_block` calls `other_layout` at the start of `http` and `stream`, and refuses the
-//! configuration on a mismatch. Otherwise the module would read nginx's fields at the wrong
-//! offsets. The build script records the name and the configure arguments of the nginx whose
-//! headers it used.
+//! The build script records the name and the configure arguments of the nginx whose headers it
+//! used, and [`crate::config::flavour`] compares them with those of the running build.
 
 use std::fs;
 

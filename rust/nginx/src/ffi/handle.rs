@@ -6,10 +6,6 @@
 //!
 //! A handle comes from nginx as the argument of a callback, from a field of another handle, or from
 //! memory that this module owns. Handles stay on nginx's thread, except that of a log.
-//!
-//! The unsafe steps are concentrated here: `links!` follows fields, [`Owned`] creates structures,
-//! and [`Callback`] lets a safe function that takes handles stand where nginx declares raw
-//! pointers.
 
 use std::cell::{Cell, UnsafeCell};
 use std::ffi::c_void;

@@ -2,9 +2,6 @@
 //!
 //! The connection is not one of nginx's `worker_connections`, so clients cannot crowd it out, and
 //! it neither keeps a worker from exiting nor is closed while the worker drains.
-//!
-//! This file does the socket's I/O, and [`Tickets`] holds the protocol's state. The socket is
-//! opened when there is first something to send.
 
 use std::cell::RefCell;
 use std::io::{self, ErrorKind, Read as _, Write as _};

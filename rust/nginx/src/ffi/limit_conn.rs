@@ -1,7 +1,4 @@
-//! Applies `gabion_limit_conn`, with the log lines of nginx's `limit_conn`.
-//!
-//! The evaluator decides. This file keeps the slots until the request ends, sets
-//! `$gabion_limit_conn_status`, and logs a rejection. It serves both `http` and `stream`.
+//! Applies `gabion_limit_conn` in `http` and `stream`, with the log lines of nginx's `limit_conn`.
 
 use ngx::ffi::ngx_int_t;
 

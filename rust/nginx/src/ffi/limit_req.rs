@@ -1,9 +1,7 @@
 //! Applies `gabion_limit_req` to a request, with the log lines of nginx's `limit_req`.
 //!
-//! Each directive is a token bucket in a zone. The usual location has a single bucket that admits
-//! the request at once, and takes a short path without rule selection. Everything else goes through
-//! [`Context::select_buckets`]. Both paths end by storing the result, adding headers, and delaying
-//! or rejecting the request.
+//! The usual location has a single token bucket that admits the request at once, and takes a short
+//! path without rule selection. Everything else goes through [`Context::select_buckets`].
 
 use std::hint::cold_path;
 use std::slice;

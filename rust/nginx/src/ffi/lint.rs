@@ -1,7 +1,4 @@
 //! Runs [`crate::config::lint`] on the files of the configuration that nginx is loading.
-//!
-//! The lints themselves are pure. This file gives them what needs the system: the files that
-//! `include` names, and regular expressions for locations.
 // defines: pol-25
 
 use std::ffi::{CStr, CString};

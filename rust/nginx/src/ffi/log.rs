@@ -1,5 +1,4 @@
-//! nginx's error log, for this module and for the library's threads, such as the one that runs
-//! gossip.
+//! nginx's error log, for this module and for the library's threads.
 //!
 //! nginx's thread logs directly. Other threads go through [`say_from_thread`], which avoids the
 //! parts of nginx's logging that only its own thread may use. The library's `tracing` events take

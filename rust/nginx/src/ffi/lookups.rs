@@ -1,13 +1,10 @@
 //! Starts the threads that keep each worker's lookups (lists from files or URLs) up to date, and
 //! carries their entries across a reload.
 //!
-//! Entries travel in both directions. A [`Handoff`] gives new workers the entries that the old ones
-//! had, so that a reload does not empty a list. A [`Handback`] gives old workers the entries of the
-//! new configuration, because their queued requests must follow it. The master prepares both before
-//! it forks.
-//!
-//! Each thread saves a copy of its list on disk where it can, and the handoff carries the entries
-//! that have no such copy.
+//! A [`Handoff`] gives new workers the entries that the old workers had not saved on disk, so that
+//! a reload does not empty a list. A [`Handback`] gives old workers the entries of the new
+//! configuration, because their queued requests must follow it. The master prepares both before it
+//! forks.
 
 use std::sync::Mutex;
 use std::time::Instant;

@@ -2,9 +2,6 @@
 //!
 //! Unlike nginx's zones, this memory belongs to no configuration, so it survives every reload. It
 //! also has no slab allocator, which would touch pages that may never be needed.
-//!
-//! `ffi::process` creates the *bell* here, which lets the gossip thread of one worker (the leader)
-//! sleep while no worker has requests.
 
 use std::io;
 use std::ptr::{self, NonNull};

@@ -1,9 +1,5 @@
 //! Copies the counts of the zones that a reload replaces. spec: slt-14
 //!
-//! The master calls `migrate` when a configuration becomes active, before it forks the new workers.
-//! Besides the counts, a new zone gets its rules' reset generations (numbers that an operator's
-//! reset raises), flag settings and times of the last match.
-//!
 //! A zone gets new memory if its size or the layout of its rules changes. The master copies the
 //! counts only once nginx can no longer refuse the configuration. An earlier copy would lack the
 //! hits that come while nginx retries a busy port, and would have to be undone if the reload

@@ -26,9 +26,6 @@
 //! rule both have a queue, the request waits for the cap first and keeps its slot. And a request
 //! keeps a slot from before the access checks while it waits after them.
 //!
-//! `arrange` decides for each location, when the configuration loads, whether its rules are
-//! postponed.
-//!
 //! A rule with `overdraft` counts denied requests too, so `Pass::Overdrafts` charges just those
 //! rules when another limit is about to reject the request.
 // defines: que-14

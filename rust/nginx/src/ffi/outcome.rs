@@ -1,20 +1,8 @@
 //! Charges an admitted request once its status and its cost are known.
 //! spec: pol-16, pol-22, slt-8, slt-13
 //!
-//! Rules with `charge` count only certain statuses, and rules with `reserve` replace an estimate
-//! with the real cost. Each such request has life cycles (`Flight`s) in its pool, one for each
-//! location and stage that has admitted it, which remember what it still owes. The `on_` functions
-//! here are called from nginx's phases and filters, and advance those life cycles:
-//!
-//! - [`on_content`], [`on_leaving_upstream`] and [`on_error_page`] save what an internal redirect
-//!   would lose.
-//! - [`on_head`] charges by status as soon as the response's header is sent.
-//! - [`on_end`] settles the rest in the log phase.
-//!
-//! A request is *unserved* if it failed before any upstream or other content received it.
-//!
-//! An unserved request has used nothing, so it does not pay its estimate. Otherwise its cost may be
-//! spread over several upstreams, each of which *reports* its part in headers.
+//! A request that failed before any upstream or other content received it is *unserved*. It has
+//! used nothing, so it does not pay its estimate.
 
 use std::fmt::Write as _;
 

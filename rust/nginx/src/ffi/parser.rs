@@ -1,8 +1,5 @@
-//! A safe handle to nginx's configuration parser.
-//!
-//! Every callback of the configuration runs through [`Conf::run`], which turns errors and panics
-//! into nginx's results. The methods of [`Conf`] read the current directive, find this module's and
-//! the core module's structures for the current block, and register handlers.
+//! A safe handle to nginx's configuration parser. Every callback of the configuration runs through
+//! [`Conf::run`], which turns errors and panics into nginx's results.
 
 use std::ffi::CStr;
 

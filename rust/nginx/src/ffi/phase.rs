@@ -1,21 +1,13 @@
 //! The handlers of a request: before and after access checks, and when its response is known.
 //!
 //! Each location that a request is redirected to evaluates the rules that it has not met yet. As
-//! with `limit_req`, `gabion_limit_req` (a bucket) and `gabion_limit_conn` (a cap) count a request
-//! only once. A panic admits the request. Only a failure of nginx itself, to allocate a cap's state
-//! or to suspend a request, ends it with 500.
+//! with `limit_req`, `gabion_limit_req` and `gabion_limit_conn` count a request only once. A panic
+//! admits the request. Only a failure of nginx itself, to allocate a cap's state or to suspend a
+//! request, ends it with 500.
 //!
-//! In the preaccess phase, the first handler applies the rules and `gabion_limit_req`, and the
-//! second `gabion_limit_conn`. nginx's own `limit_req` runs between them; [`order`] explains why.
-//! The same pair runs in the precontent phase for the limits that `gabion_after_access` defers.
-//! [`install`] registers only the handlers that the configuration needs.
-//!
-//! A handler returns `NGX_DECLINED` to let the request go on, `NGX_AGAIN` while it waits, or a
-//! status to reject it.
-//!
-//! Some rules charge after the response. A reservation holds an estimate of a request's cost until
-//! then, and is not charged if the request is unserved (see `outcome`). `content_marker` records
-//! how far a request came, and `log_handler` settles its charges.
+//! The preaccess phase has two handlers, and [`order`] explains why. The same pair runs in the
+//! precontent phase for the limits that `gabion_after_access` defers. A handler returns
+//! `NGX_DECLINED` to let the request go on, `NGX_AGAIN` while it waits, or a status to reject it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

@@ -3,10 +3,6 @@
 //! nginx frees a pool as a whole and runs no destructors. A value that needs one is stored with a
 //! pool *cleanup*, a callback that nginx runs before it frees the pool. The list of cleanups also
 //! serves to find such values again, by the address of their callback.
-//!
-//! The module keeps two kinds of value that way. A request has one `State`, with its decisions so
-//! far. It also has a `Flight` for each admission that holds a slot or is charged after the
-//! response. Dropping a flight releases what it holds, so that happens however the request ends.
 
 use std::alloc::Layout;
 use std::ffi::c_void;

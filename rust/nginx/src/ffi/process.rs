@@ -1,8 +1,7 @@
 //! The hooks of the master and the workers. A worker's gossip thread starts and ends with it.
 //!
-//! nginx calls [`init_module`] in the master for each configuration that becomes active, and
-//! [`init_process`] and [`exit_process`] in each worker. With `master_process off`, one process has
-//! both roles and outlives a reload, so `init_module` also restarts its threads.
+//! With `master_process off`, one process has both roles and outlives a reload, so [`init_module`]
+//! also restarts its threads.
 
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::ptr;

@@ -1,10 +1,8 @@
 //! Follows the master's reloads. nginx does not report a failed one to modules, but it drops the
 //! new configuration without having activated it.
 //!
-//! So each configuration that nginx creates owns an `Attempt`, which sets `LOADING`. `activated`
-//! clears the flag. If an attempt is dropped while the flag is still set, the reload was refused.
-//! Both results are counted in the shared memory of the metrics (`Shared`), and a refusal also
-//! raises an event.
+//! So each new configuration owns an `Attempt`. If that is dropped before `activated` has run, the
+//! reload was refused.
 
 use std::cell::{Cell, RefCell};
 use std::sync::{Arc, Weak};

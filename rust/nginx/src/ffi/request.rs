@@ -1,8 +1,4 @@
-//! A safe handle to an HTTP request.
-//!
-//! A `Request` is a pointer that is valid during one callback from nginx. Several methods tell
-//! whether a request ever reached an upstream, which decides whether it pays the cost that was
-//! reserved for it.
+//! A safe handle to an HTTP request, valid during one callback from nginx.
 
 use std::hint::cold_path;
 use std::{mem, ptr};

@@ -1,12 +1,8 @@
 //! Gives each level (a server, a location or an `if`) its [`Limits`].
 //!
-//! [`merge`] runs when nginx merges the level with its parent. It inherits directives, and resolves
-//! the names in them once to report mistakes while nginx still knows the block. [`finish`] resolves
-//! them again after all blocks, because `stream` may have added rules to the catalog since. It also
-//! computes the flags that keep the request path short.
-//!
-//! A level has two sets of limits: those that run before access checks, and those that
-//! `gabion_after_access` defers.
+//! [`merge`] resolves the names in a level's directives to report mistakes while nginx still knows
+//! the block. [`finish`] resolves them again after all blocks, because `stream` may have added
+//! rules to the catalog since.
 
 use gabion_pipeline::run::Sole;
 use gabion_pipeline::stats::Counter;

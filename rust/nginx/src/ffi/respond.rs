@@ -1,9 +1,5 @@
 //! Acts on a decision: adds headers, logs it, and delays or rejects the request.
 //!
-//! Those that return a code give the phase handler's result: `NGX_DECLINED` lets the request go on,
-//! `NGX_AGAIN` suspends it, and a status ends it. The methods that log serve stream sessions too,
-//! and mask any credential that nginx would append to the line.
-//!
 //! A request can be evaluated several times, in different stages and after redirects. Its headers
 //! describe the limit that denies it, or else the limit with the least quota left.
 

@@ -7,9 +7,6 @@
 //! ([`Context::apply_sole_rule`]). Several rules that only count are selected and charged in one
 //! pass ([`Context::decide`]). A request that is denied, delayed, queued or redirected leaves
 //! either path for [`Context::finish_rules`], which is kept out of line.
-//!
-//! Each path stores an [`Evaluation`] in the request, so that the target of an internal redirect
-//! does not count the same rule again.
 
 use std::hint::cold_path;
 

@@ -1,12 +1,7 @@
 //! Declares the zones in shared memory, and creates or reopens each when nginx has mapped it. A
 //! reload can still fail then, so new zones stay empty until [`super::migration`] fills them.
 //!
-//! [`add_zones`] runs at the end of the configuration, and nginx then calls [`init`] for each zone
-//! in the same order. On a reload, nginx reuses the memory of a zone with the same name and size.
-//! Besides the zones of counters, the module has a few internal ones, which [`Content`] lists.
-//!
-//! A zone of counters also stores the member's *identity* (`Kept`): its node id, its clock offset,
-//! and the *counter secret* under which keys are hashed. New zones take these from the previous
+//! New zones take the member's node id, clock offset and counter secret from the previous
 //! configuration, so that peers see the same member after a reload.
 
 use std::ffi::c_void;

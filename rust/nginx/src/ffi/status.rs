@@ -1,9 +1,6 @@
-//! `gabion_status`: a location that answers with the module's state.
+//! `gabion_status`: a location that serves the status as JSON, the metrics or a readiness check.
 //!
-//! The directive makes this file the location's content handler. It serves the status as JSON, the
-//! metrics for Prometheus, or a readiness check. Any worker can answer, since all three are read
-//! from shared memory. The last two are pages of the admin API, so the handler asks the library for
-//! those.
+//! Any worker can answer, since all three are read from shared memory.
 
 use gabion_admin::api::routes::Route;
 use ngx::ffi::ngx_int_t;

@@ -2,12 +2,6 @@
 //!
 //! nginx may lack the stream module, or load it later. Its functions are therefore looked up when
 //! they are needed, so that this library links to none of them.
-//!
-//! A session implements [`Subject`], so it shares the code that decides HTTP requests. A rejected
-//! session is closed with status 503.
-//!
-//! A session that waits in a queue, or for another member, is parked: its read handler is replaced
-//! until the wait ends.
 
 use std::ffi::{CStr, c_void};
 use std::marker::PhantomData;

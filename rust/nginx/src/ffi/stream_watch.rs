@@ -1,8 +1,8 @@
 //! Notices when the client of a stream session leaves while the session waits in a queue.
 //!
 //! nginx does not read from a session before its limits have admitted it, so a client that left
-//! would keep its place in the queue. `stream` calls `watch` once a wait has become long, and the
-//! read handler here then peeks at the socket on each event.
+//! would keep its place in the queue. Once a wait has become long, the read handler here peeks at
+//! the socket on each event.
 //!
 //! In TCP, a client that has closed looks like a client that has only finished sending. So the
 //! client counts as gone only after a socket error, or if it closed without sending anything and

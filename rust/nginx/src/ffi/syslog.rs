@@ -1,10 +1,8 @@
 //! Sends a thread's lines to an `error_log syslog:`.
 //!
-//! Those threads cannot use nginx's own writer, which keeps its state in the peer without a lock,
-//! and drops any line that comes while it sends another.
-//!
-//! So other threads format and send their lines here. They use a copy of the socket that the master
-//! opened, or else a new socket for each line. A *peer* is nginx's structure for one syslog server.
+//! Threads cannot use nginx's own writer, which keeps its state in the `ngx_syslog_peer_t` without
+//! a lock, and drops any line that comes while it sends another. They use a copy of the socket that
+//! the master opened, or else a new socket for each line.
 
 use std::os::fd::{AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd};
 use std::ptr;

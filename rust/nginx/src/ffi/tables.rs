@@ -4,9 +4,6 @@
 //! directives and handlers. A core module, [`Root`], owns the configuration that both share, and
 //! completes it after nginx has read all blocks.
 //!
-//! nginx needs the directives as a static array of C structures, so `const` functions build that
-//! from the lists of names.
-//!
 //! nginx reads `ngx_modules` when `load_module` opens the library. For each configuration it then
 //! calls `create_root`, and for `http`: `preconfiguration`, `directive` for each directive,
 //! `end_block`, the merge of each location, and `postconfiguration`. `finish_root` comes last.

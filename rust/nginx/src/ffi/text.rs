@@ -2,10 +2,6 @@
 //!
 //! nginx calls such a template a *complex value*. Most keys are a single variable, which is read by
 //! its index without nginx's script engine.
-//!
-//! Keys, conditions, costs and the bodies of rejections are all templates. `Conf::compile` runs
-//! inside the `http` or `stream` block that defines their variables, and `Text::in_request` runs
-//! for each request.
 
 use std::ptr;
 

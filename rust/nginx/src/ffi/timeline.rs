@@ -1,8 +1,7 @@
 //! Feeds the admin console's chart from nginx's counters.
 //!
-//! This file gives it a function that reads those numbers from the zones, which are the counter
-//! tables. The gossip thread calls that function, or else a thread in each worker that sleeps while
-//! nginx is idle.
+//! The gossip thread reads the counters, or else a thread in each worker that sleeps while nginx is
+//! idle.
 //!
 //! Old and new workers overlap during a reload, so each configuration has a number, and the
 //! timeline reads only the workers of the latest.

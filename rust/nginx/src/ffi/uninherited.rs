@@ -1,12 +1,9 @@
 //! Keeps the locations of `gabion_admin` and `gabion_status` free of inherited limits, so that they
 //! answer during a flood.
 //!
-//! A limit on a server would otherwise lock out the operator and the metrics scraper just when they
-//! are needed. Such a location still applies the limits that it names itself. The inherited
-//! directives stay, so nested locations still get them.
-//!
-//! A level that checks a password keeps all its limits. The site's passwords could otherwise be
-//! guessed there without end.
+//! Such a location still applies the limits that it names itself, and nested locations still get
+//! the inherited directives. A level that checks a password keeps all its limits, since the site's
+//! passwords could otherwise be guessed there without end.
 
 use super::conf::{Limits, LocConf};
 use super::parser::Conf;

@@ -8,9 +8,6 @@
 //!   of its own copy of a lookup, on the timer or when it queues a request. It then asks the leader
 //!   to recall the waiters of all workers, which selects their rules again.
 //!
-//! A *generation* numbers the configurations that the master has published to older workers. A
-//! worker whose generation is not the latest has been replaced by a reload.
-//!
 //! After a reload, new workers *hand back* their lookups' entries to the old ones, whose waiters
 //! need them for the new limits. A generation is *starting* until one of its workers has done so.
 

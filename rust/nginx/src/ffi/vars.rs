@@ -1,10 +1,6 @@
 //! The module's variables, and warnings about variables that rules use and nothing defines.
 //!
-//! `$gabion_status` and its relatives show the decisions that are stored in the request, and are
-//! not cached, since a redirect can add a decision. `$gabion_attr_NAME` evaluates an attribute of
-//! the policy.
-//!
-//! A request is decided in *stages*, and the variables show the most severe result among them.
+//! `$gabion_status` and its relatives are not cached, since a redirect can add a decision.
 
 use arrayvec::ArrayString;
 use ngx::ffi::{

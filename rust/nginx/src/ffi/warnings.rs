@@ -1,11 +1,7 @@
-//! Throttled log lines about requests and counts that were lost.
+//! Log lines about requests that were admitted uncounted, and about counts that were lost.
 //!
-//! The module fails open: it admits a request that it cannot count. Each such cause gets a line
-//! that names the rule and a remedy. Every cause has its own throttle, so a frequent one does not
-//! hide a rare one.
-//!
-//! The causes can recur on every request, so a throttle lets a line through only now and then, with
-//! the number of lines that it has suppressed.
+//! The causes can recur on every request, so the lines are throttled. Each cause has its own
+//! throttle, so that a frequent cause does not hide a rare cause.
 
 use std::fmt::Arguments;
 

@@ -7,18 +7,6 @@
 //!
 //! In a fast stop, the leader waits only until the other workers have charged the requests that the
 //! stop cuts off (`ffi::unsettled`).
-//!
-//! Reloads, stops and upgrades must lose no counts. Other files do their part of that:
-//!
-//! - `gossip::ending` passes on the hits that come after the leader has resigned.
-//! - `exact::closing` lets workers use the grants of a leader that stops.
-//! - `zone::instance` keeps the lease, the session and readiness through every reload.
-//! - `ffi::migration` copies the zones that a reload replaces, and [`crate::reload::relay`] carries
-//!   the hits that old workers count afterwards.
-//! - [`crate::memory::slots`] keeps the memory for slots.
-//!
-//! Each worker announces its *roles* to the others: it is `Serving` while it takes requests, and
-//! `Running` until it exits.
 // defines: slt-14
 
 use std::sync::atomic::{AtomicBool, Ordering};

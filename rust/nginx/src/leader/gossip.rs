@@ -1,14 +1,12 @@
 //! The gossip thread of a worker. One worker at a time, the leader, runs the driver.
 //!
-//! All workers count in shared memory (the zones), but the nginx instance must appear to its
-//! cluster as one member. The driver exchanges those counts with peers, and a lease in shared
-//! memory elects the worker that runs it. Each new driver has a higher session number, by which
-//! peers tell it from the last one.
+//! All workers count in the zones, but the instance must appear to its cluster as one member. So
+//! each worker's thread polls a lease in shared memory, and the holder runs the driver and
+//! publishes its status. Each new driver has a higher session number, by which peers tell it from
+//! the last.
 //!
-//! Each worker's thread polls the instance's lease. The holder starts the driver and publishes its
-//! status in the first zone. It stops the driver if it loses the lease, and releases the lease once
-//! a worker that shuts down has a successor. Requests never wait for this thread, and are decided
-//! on local counts if gossip fails. This module does not call nginx.
+//! Requests never wait for this thread, and are decided on local counts if gossip fails. This
+//! module does not call nginx.
 
 mod ending;
 mod fence;

@@ -1,9 +1,6 @@
 //! Tells the driver's health monitor about this instance, and chooses the log level of its
 //! warnings.
 //!
-//! That monitor reports lasting problems, such as unreachable peers, with a remedy that names a
-//! setting.
-//!
 //! nginx logs only errors by default. So a warning of the driver is logged as an error, unless it
 //! also occurs in a healthy cluster.
 

@@ -1,8 +1,7 @@
 //! The lease that elects one worker to run gossip. Pure arithmetic: callers pass the time in.
 //!
-//! Each worker's gossip thread reads the lease from shared memory every 100 ms and calls `step`. It
-//! then applies the result with a compare-and-swap, so only one of several candidates wins. A
-//! *tick* is 10 ms, and a *term*, the time that a lease lasts without renewal, is 50 ticks.
+//! Each worker applies the result of `step` with a compare-and-swap, so only one of several
+//! candidates wins. A *term* is the time that a lease lasts without renewal.
 //!
 //! One shared word has the holder's id in its high half, and the expiry tick in its low half. The
 //! id is 32 random bits, because process ids are reused. A dead or stalled holder can be replaced

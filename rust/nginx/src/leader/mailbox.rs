@@ -1,13 +1,8 @@
 //! Carries admin writes and surveys to the worker that runs the driver, and its responses back.
 //!
-//! An admin request can arrive at any nginx worker, but only the leader reaches the cluster.
-//!
-//! A tray's state is one word: a deadline and a phase. A tray is free again after its deadline, so
-//! a worker that dies blocks nobody.
-//!
-//! The deadline is in nanoseconds, and its lowest two bits hold the phase. The rest of the tray is
-//! a [`Board`], a double-buffered text with checksums. It holds the request, and later the
-//! response.
+//! A tray's state is one word: a deadline in nanoseconds, whose lowest two bits hold the phase. A
+//! tray is free again after its deadline, so a worker that dies blocks nobody. The rest of the tray
+//! is a [`Board`], which holds the request, and later the response.
 //!
 //! ```text
 //! free --claim--> 0 --send--> SENT --receive--> RECEIVED --answer--> ANSWERED --collect--> free

@@ -1,14 +1,8 @@
 //! Lets any worker ask the peers for their busiest keys, through the worker that runs the driver.
 //!
-//! The admin API shows the busiest keys of the whole cluster, but only the leader can reach peers.
-//!
 //! The asking worker puts the question into the [`Mailbox`] and waits on a background thread. The
-//! leader's driver asks the peers, and also answers their surveys through the callbacks that are
-//! set here.
-//!
-//! A peer can ask for two things. The *question* is for the busiest keys, and `report_to` answers
-//! it. The inquiry is an encoded request for other data of an admin page, and `respond_through`
-//! answers it. A `local` rule counts on this instance alone, so both leave it out.
+//! callbacks here answer the peers' surveys, and leave out `local` rules, which count on this
+//! instance alone.
 
 use std::sync::Arc;
 

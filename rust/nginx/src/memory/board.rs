@@ -1,9 +1,7 @@
 //! A double-buffered string in shared memory, with one writer and any number of readers.
 //!
-//! The worker that runs gossip publishes its status this way, and the admin mailbox passes its
-//! messages this way. The memory is an array of atomic 64-bit words. Neither side blocks. A
-//! checksum detects text that was overwritten during a read or left half-written by a killed
-//! worker.
+//! Neither side blocks. A checksum detects text that was overwritten during a read or left
+//! half-written by a killed worker.
 //!
 //! ```text
 //! pointer      version (high 32 bits), length in bytes (low 32 bits); 0 before the first text

@@ -1,11 +1,8 @@
 //! Stores control commands (resets and flag changes) in the zones.
 //!
-//! An operator sends a command to one member, and gossip spreads it. Requests in every worker must
-//! see it without a lock, so it is written next to each rule that it concerns, in the zones of
-//! shared memory.
-//!
-//! A reset raises a limiter's reset generation. That number is hashed into every key, so the old
-//! counts are no longer found.
+//! Requests in every worker must see a command without a lock, so it is written next to each rule
+//! that it concerns. A reset raises a limiter's reset generation, which is hashed into every key,
+//! so the old counts are no longer found.
 //!
 //! The driver cannot reach a zone that a reload has replaced, in which old workers still select
 //! their queued requests. So it also leaves each command in the shared memory of denied keys, which

@@ -1,7 +1,5 @@
-//! Holds this instance's events: notifications about bans, thresholds and reloads, and their
-//! history. The master opens them once (see `ffi::events`), and every worker inherits them.
-//!
-//! The library's `Events` keeps its data in shared memory, so all workers add to one history.
+//! Holds this instance's events and their history. The master opens them once in shared memory (see
+//! `ffi::events`), so all workers add to one history.
 
 use std::sync::{Arc, OnceLock};
 

@@ -1,17 +1,13 @@
 //! The slots in use of one nginx instance.
 //!
-//! The library's `SlotTable` counts the slots of each key in shared memory. `SlotZone` wraps that
-//! table for the evaluator, and adds recovery from crashes and growth across reloads.
-//!
 //! A worker that crashes cannot release its slots. So each worker records a slot in shared memory
 //! before it takes it (see [`records`]), and every 250 ms each worker releases the recorded slots
 //! of processes that no longer exist. A crash between the two steps leaves a record without a slot,
 //! which can free one slot of another request.
 //!
 //! Old workers keep their slots in the memory that they started with, so a reload never replaces or
-//! drops it. A reload that needs more adds a *part*, which is used when the earlier ones are full,
-//! and which older workers do not read. Each slot has a *weight*, the amount of the limit that it
-//! takes. spec: slt-14
+//! drops it. A reload that needs more adds a *part*, which is used when the earlier parts are full,
+//! and which older workers do not read. spec: slt-14
 // defines: slt-10
 
 mod records;

@@ -1,14 +1,8 @@
 //! A shared memory zone: a header and statistics, followed by the counter table.
 //!
-//! Each `gabion_limit_zone` that holds rules has one. Every worker decides requests against its
-//! table, and the driver replicates the table.
-//!
-//! The words before the table outlive workers, and any reload that keeps the zone. They hold the
-//! member's identity, clock offset and secret, per-rule statistics, reset generations and flags,
-//! and the published gossip status. Each word is an atomic, so a worker killed at any point blocks
-//! no other. Memory with an unknown layout is rejected and left untouched.
-//!
-//! A reload replaces a zone whose rules change, so the gossip lease is in a zone of its own.
+//! The words before the table outlive workers, and any reload that keeps the zone. Each word is an
+//! atomic, so a worker killed at any point blocks no other. Memory with an unknown layout is
+//! rejected and left untouched.
 //!
 //! ```text
 //! header       HEADER_WORDS words, at the AT_ positions below
@@ -18,9 +12,6 @@
 //! board        the gossip status, as JSON
 //! table        the counters
 //! ```
-//!
-//! A *takeover* is one acquisition of the lease, and an *incarnation* identifies one run of this
-//! member's counts.
 
 use std::sync::{Arc, OnceLock};
 

@@ -1,14 +1,10 @@
 //! Tells the workers that a reload has replaced what has become of their rules with a queue.
 //! spec: que-8
 //!
-//! After a reload, nginx's old workers keep running until their requests end. A request can wait in
-//! a queue for a long time, and must not be held to a limit that the operator has since changed.
-//!
-//! Those workers cannot load the new configuration, but their queued requests (waiters) must follow
-//! it. So the master writes an [`Enforced`] as JSON to an anonymous file, which all workers
-//! inherit. It lists the rules that some location enforces, each with its queue, the limit of each
-//! tier, and the names in `tiers.by` and `limit_from`. An old worker reads it once, and
-//! [`Newer::present`] compares it with the worker's own:
+//! A request can wait in an old worker's queue for a long time, and must not be held to a limit
+//! that the operator has since changed. Old workers cannot load the new configuration, so the
+//! master writes an [`Enforced`] as JSON to an anonymous file, which all workers inherit. An old
+//! worker reads it once, and [`Newer::present`] compares it with the worker's own:
 //!
 //! - A rule with the same counters gives the waiter its new limit and queue.
 //! - If a rule of the same name, or a new one that queues the same keys, has other counters, the

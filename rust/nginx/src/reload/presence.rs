@@ -1,15 +1,9 @@
 //! Which other workers of this instance exist, and whether any still takes new requests.
 //!
-//! nginx does not tell a worker about its siblings. `drain` needs to know about them, to decide
-//! whether an exiting worker can leave gossip to another, or must stay for the others' last hits.
-//! `pause` uses further roles, so that the master and the workers can wait for each other. The
-//! master calls `open` before it forks.
-//!
-//! Each worker holds a shared lock on anonymous files of the master. The kernel drops its locks
-//! when it ends, so a crash leaves nothing behind.
-//!
-//! There is one file for each [`Role`]. Asking whether an exclusive lock would be granted shows
-//! whether another process holds a shared one.
+//! nginx does not tell a worker about its siblings. So the master opens an anonymous file for each
+//! [`Role`], on which the workers hold shared locks. Asking whether an exclusive lock would be
+//! granted shows whether another process has the role. The kernel drops a worker's locks when it
+//! ends, so a crash leaves nothing behind.
 
 use std::io;
 use std::os::fd::OwnedFd;

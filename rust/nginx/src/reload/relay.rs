@@ -1,9 +1,6 @@
 //! Carries hits from the workers whose zones a reload has replaced to the workers that have the new
 //! zones. spec: slt-14, que-8
 //!
-//! When a reload changes a zone's layout, the master copies its counts into new memory, and any hit
-//! that an old worker counts after that would be lost.
-//!
 //! Old workers finish their requests after a reload, but cannot reach the new memory. Once the copy
 //! is complete and their zone is retired, they write every hit that they count to a pipe, and also
 //! their late charges (those made after a response). Each charge has the limit and the plan (the

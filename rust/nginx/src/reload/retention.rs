@@ -1,13 +1,9 @@
 //! Keeps the counts of the rules that reloads remove. spec: ret-1
 //!
-//! An operator may remove a rule by mistake and restore it soon afterwards. Its clients must not
-//! get a fresh quota that way.
-//!
-//! The rules removed from a zone move to a hidden zone of the same name, so they take no space from
-//! configured rules. The hidden zone is replicated like any other, and has no entry in the status.
-//!
-//! A rule that a later reload restores thus has its counts from its first request. The library's
-//! [`Retained`] decides for how long each rule is kept.
+//! An operator may remove a rule by mistake and restore it soon afterwards, and its clients must
+//! not get a fresh quota that way. The rules removed from a zone move to a hidden zone of the same
+//! name, so they take no space from configured rules. The hidden zone is replicated like any other,
+//! and has no entry in the status. [`Retained`] decides for how long each rule is kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 

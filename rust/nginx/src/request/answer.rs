@@ -1,8 +1,7 @@
 //! Turns the decision on a request into the `Answer` that nginx's variables and headers show.
 //!
-//! `Answer::new` reduces the pipeline's summary to one `Status` and one rule whose figures are
-//! shown. A dry-run rule can appear in the `$gabion_*` variables, but never in response headers,
-//! which describe only limits that are enforced.
+//! A dry-run rule can appear in the `$gabion_*` variables, but never in response headers, which
+//! describe only limits that are enforced.
 
 use gabion_admit::headers::Shown;
 use gabion_pipeline::{Finding, Summary};

@@ -1,18 +1,8 @@
 //! Runs a request through [`gabion_pipeline`], with values from variables and counters in zones.
 //!
-//! An [`Evaluator`] is the pipeline's view of one request: it implements the traits through which
-//! the pipeline finds rules, counters and queues. It reaches nginx only through [`RequestContext`],
-//! so this module has no unsafe code. This file has those traits and the statistics, and the
-//! submodules have the steps:
-//!
-//! - `select` reads keys, conditions and the client's address from variables.
-//! - `run`, `buckets` and `connections` decide rules, `gabion_limit_req` and `gabion_limit_conn`.
-//! - `late` charges after the response, and `sample` records keys for the admin API.
-//! - `state`, `redirect` and `origin` keep a request from being counted twice across redirects.
-//!
-//! A request that must wait in a queue, or for the member that owns an exact key, is parked: nginx
-//! suspends it, and evaluates it again afterwards. The pipeline's life cycle tracks such a request,
-//! and any request that holds a slot or is charged after its response.
+//! An [`Evaluator`] reaches nginx only through [`RequestContext`], so this module has no unsafe
+//! code. A request that must wait in a queue, or for a key's owner, is *parked*: nginx suspends it,
+//! and evaluates it again afterwards.
 
 use std::cell::Cell;
 use std::hint::cold_path;

@@ -1,10 +1,6 @@
 //! The value of `$gabion_client_network`: an IPv4 client's address, or an IPv6 client's /64
 //! network. An IPv6 client can usually choose any address in its /64, so a single address is a poor
 //! key.
-//!
-//! `ffi::vars` passes the text of `$remote_addr` here, and uses that text unchanged if the result
-//! is `None`, as for IPv4. For example, `2001:db8:1:2::7` gives `2001:db8:1:2::/64`, and
-//! `::ffff:192.0.2.1` gives `192.0.2.1`.
 
 use std::fmt::Write as _;
 use std::net::Ipv6Addr;

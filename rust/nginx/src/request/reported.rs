@@ -1,8 +1,5 @@
 //! Keeps what a request's costs need from before an internal redirect.
 //!
-//! Some rules charge a request what it really cost, such as the tokens that an upstream reports in
-//! a header.
-//!
 //! A cost is read after the response. By then a redirect may have replaced the URI, and nginx
 //! forgets an upstream's headers if it contacts another. A cost is either the template of `cost=`,
 //! or a policy's price: a sum of *amounts*, each at a *weight* that another attribute can select.
@@ -21,8 +18,6 @@
 //! - A `cost=` has the path and the query of the last redirect, unless that leaves it empty.
 //! - If a limit denies the request after a redirect, the request pays for the upstreams that it has
 //!   used, by the status that it had before.
-//!
-//! [`CostInputs`] says what to keep for a rule, and [`Reported`] keeps it for a request.
 // defines: slt-16
 
 use gabion_rule::RuleIdx;

@@ -1,6 +1,4 @@
 //! Interprets a variable as a condition, as in `except_if=$var`.
-//!
-//! nginx's variables are text and have no boolean type.
 
 /// False for an empty value and for `0`, `false`, `off` and `no` in any case; otherwise true.
 pub(crate) fn is_true(value: &[u8]) -> bool {

@@ -1,9 +1,8 @@
 //! Computes the name under which nginx allocates a zone's shared memory.
 //!
 //! On a reload, nginx reuses the memory of a zone that has the same name and size as before. That
-//! is safe only if the rows of the counter table still mean the same. So the name includes a hash
-//! of everything that determines their layout and meaning. If the hash changes, the zone gets new
-//! memory, and `ffi::migration` copies the counts into it.
+//! is safe only if the rows still mean the same, so the name includes a hash of everything that
+//! determines their layout and meaning.
 
 use gabion_rule::{CounterIdentity, KeyHasher, Rule, Tier, own_limits};
 use gabion_table::SubSpec;

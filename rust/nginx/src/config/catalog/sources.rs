@@ -1,9 +1,5 @@
-//! Maps each request attribute that rules use to an nginx template.
-//!
-//! Rules with `match: request` use attributes, so that one rules file serves nginx, Envoy and
-//! gabiond.
-//!
-//! The template comes from `gabion_bind`, a built-in default, or the variable of the same name.
+//! Maps each request attribute that rules use to an nginx template: that of `gabion_bind`, a
+//! built-in default, or the variable of the same name. One rules file thus serves every adapter.
 
 use gabion_rule::lists::list_of;
 use gabion_rule::policy::yaml::nearest;

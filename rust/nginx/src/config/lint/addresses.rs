@@ -10,9 +10,6 @@
 //!
 //! This file follows such chains of `map` and `set` back to a header in which proxies name their
 //! client.
-//!
-//! It logs no warning. The evaluator uses the result to test a request's forwarded address against
-//! the banned networks.
 
 use gabion_pipeline::clients;
 use gabion_rule::network::Network;

@@ -1,8 +1,7 @@
 //! Warnings about limits that requests never reach, because nginx rewrites or answers them first.
 //!
 //! `return` and `rewrite` run in the rewrite phase, and limits in the later preaccess phase. So the
-//! limit in `location / { gabion_limit api; return 200; }` never runs. The lint warns only if every
-//! request leaves the block that way, or every request that is not for a file.
+//! limit in `location / { gabion_limit api; return 200; }` never runs.
 
 use super::flatten;
 use super::outline::Directive;

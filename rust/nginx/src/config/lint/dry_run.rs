@@ -1,9 +1,7 @@
 //! Warnings about a dry run that is switched on for one kind of limit, where only others apply.
 //!
 //! For example, `limit_req_dry_run on` does nothing for a `gabion_limit` in the same location,
-//! which then rejects requests that its author meant only to log. The lint walks the blocks with
-//! the directives that each inherits. It warns if no block under a dry-run directive has a limit of
-//! its kind, but one has a limit of another.
+//! which then rejects requests that its author meant only to log.
 
 use std::collections::BTreeMap;
 

@@ -3,8 +3,6 @@
 //! Two variables that work as keys over HTTP/1.1 fail over HTTP/3. `$connection` is new for each
 //! request, so every request gets a fresh counter. `$http_host` is empty, and an empty key skips
 //! the rule. A client could thus avoid the limit by choosing its protocol.
-//!
-//! The lint follows each key's variables through the `map` and `set` directives.
 
 use super::outline::Directive;
 use super::{Definitions, flatten, key_variables};

@@ -1,11 +1,8 @@
 //! Warnings about a limit around nothing but `gabion_admin` and `gabion_status`, which do not
 //! inherit it.
 //!
-//! Those two *endpoints* must answer during a flood, so they apply only limits that their own
-//! location names. A limit on a server that serves nothing else therefore limits nobody.
-//!
-//! The lint stays silent if the block may serve anything else, or if the configuration checks a
-//! password, since an endpoint with a password keeps its limits.
+//! Those two endpoints must answer during a flood, so they apply only limits that their own
+//! location names, unless they check a password.
 
 use super::bypass::LIMITS;
 use super::endpoints::{asks_for_password, endpoint};

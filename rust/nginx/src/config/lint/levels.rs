@@ -1,11 +1,4 @@
 //! The servers and locations of an outline, each with the directives that it inherits.
-//!
-//! The lints in `unapplied`, `redirects` and `quotas` must know where a directive was written and
-//! what it overrides.
-//!
-//! This repeats nginx's inheritance for the lints: a block that has any directive of a name
-//! replaces all that it would inherit of that name. [`Rules`] then resolves a level's directives to
-//! the rules of the catalog.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,9 +1,7 @@
 //! Finds the location that nginx chooses for a path.
 //!
-//! The lints in `redirects` and `quotas` follow an internal redirect, such as that of `try_files`,
-//! to see which limits its target has. There is no request yet when they run, so this file repeats
-//! nginx's search on the configuration's text. A regular expression that cannot be compiled is left
-//! out, so it never matches.
+//! The lints that follow an internal redirect have no request, so this repeats nginx's search on
+//! the configuration's text. A regular expression that cannot be compiled never matches.
 
 use std::collections::BTreeMap;
 

@@ -6,9 +6,6 @@
 //! except_if=$a=1          is never empty, so it is always true
 //! cost=$size*2            is never a number
 //! ```
-//!
-//! [`misread_templates`] checks each template that a limit uses, and then the `map` and `set`
-//! directives behind its variables.
 
 use std::collections::{BTreeMap, BTreeSet};
 

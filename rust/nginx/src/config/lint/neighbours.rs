@@ -1,11 +1,8 @@
 //! Finds the directives of nginx's own modules that bear on how requests wait.
 //!
-//! The module orders its handlers around `limit_req` and `limit_conn`, and must know whether a
-//! stream client that closes its side has left. nginx does not show a module the settings of
-//! others, so they are read from the configuration's text.
-//!
-//! This file logs no warning. The result covers the whole configuration, and does not say which
-//! location has a directive.
+//! nginx does not show a module the settings of others, so they are read from the configuration's
+//! text. The result covers the whole configuration, and does not say which location has a
+//! directive.
 
 use super::outline::Directive;
 use super::{flatten, named};

@@ -1,9 +1,7 @@
 //! Reads nginx's configuration a second time, since nginx shows a module only its own directives.
 //!
-//! nginx has accepted the text already, so this reports no errors. What it cannot read is left out.
-//!
-//! The result, the *outline*, is a tree of [`Directive`]s with all `include`s expanded. It keeps
-//! only what a lint may need, since lists of addresses and maps can be huge.
+//! nginx has accepted the text already, so what cannot be read is left out without an error. The
+//! outline keeps only what a lint may need, since lists of addresses and maps can be huge.
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;

@@ -4,10 +4,6 @@
 //! A *quota* here is a rule with a period of an hour or more, and a limiter is one of those two
 //! directives, with or without the prefix. Rules usually run before limiters, so a client's burst
 //! would use up its quota on requests that are never served.
-//!
-//! For each level, the lint looks for a limiter that runs after a quota, in that level or in the
-//! target of a redirect. A limit is *deferred* if `gabion_after_access` moves it behind the access
-//! checks, which is the usual remedy.
 
 use gabion_rule::Mode;
 

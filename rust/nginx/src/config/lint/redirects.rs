@@ -1,10 +1,9 @@
 //! Warnings about an inherited limit that a request loses on its way to the target of an internal
 //! redirect. They follow [`crate::request::evaluate::Origins`].
 //!
-//! A location's `gabion_limit` replaces its server's, and that also holds after `try_files`,
-//! `index` or `error_page` has sent the request to another location. So a request can reach an
-//! application without meeting the limit that the application's location inherits. The lint follows
-//! each redirect that the text shows, and reports the rules that are lost.
+//! A location's `gabion_limit` replaces its server's, also after `try_files`, `index` or
+//! `error_page` has sent the request on. So a request can reach an application without meeting the
+//! limit that the application's location inherits.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,7 @@
 //! Warnings about limits that nginx evaluates before their variables have a value.
 //!
 //! Limits run before the request's body is read, before `auth_request_set`, and long before the
-//! response. [`Inputs`] follows a template through `map` and `set` to nginx's own variables, and
-//! checks those against the [`Moment`] of the limit. It also tells [`crate::request::reported`]
-//! which costs depend on a URI that a redirect can replace.
+//! response.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,5 @@
-//! Warnings about the rules and zones that no server or location applies.
-//!
-//! A rule limits nobody if no directive names it, or if every location overrides the directive that
-//! does.
-//!
-//! A zone of `gabion_limit_req` or `gabion_limit_conn` is a rule of the catalog too.
+//! Warnings about the rules and zones that no directive names, or whose directive every location
+//! overrides.
 
 use std::collections::BTreeSet;
 

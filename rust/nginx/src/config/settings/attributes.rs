@@ -1,7 +1,4 @@
 //! `gabion_flag` and `gabion_bind`, which give the rules of a policy their flags and attributes.
-//!
-//! For example, `gabion_flag strict default=25% by=user` turns rules on for a quarter of the users,
-//! and `gabion_bind user $http_x_user` says which nginx text supplies that attribute.
 
 use gabion_rule::limits::MAX_FLAGS;
 use gabion_rule::policy::FlagSpec;

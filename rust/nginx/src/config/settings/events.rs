@@ -1,7 +1,7 @@
 //! `gabion_events_url` and its files, which stand for the section `events` of a policy.
 //!
-//! A rules file can name the receiver itself, and these directives serve a site that has no such
-//! file. They can come in any order, so they are only collected while parsing.
+//! These directives serve a site without a rules file. They can come in any order, so they are only
+//! collected while parsing.
 
 use std::path::PathBuf;
 

@@ -1,10 +1,6 @@
-//! Which rules ask their keys' owners.
+//! Which rules ask their keys' owners, and how long a request waits for them.
 //!
 //! If no rule needs the leader, the socket between the workers is never opened.
-//!
-//! The wait for an owner follows the network. It is `min` plus four round trips for each key that
-//! the request asks about, and at most `max`. The defaults are 50 ms and 500 ms, so one key and a
-//! round trip of 10 ms give 90 ms. After that, the request is decided from local counts.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};

@@ -1,7 +1,4 @@
 //! Parsers for values that several directives share.
-//!
-//! Most take the directive's `name` and the `text` of its argument, and put both into the error
-//! with an example of a valid value. Ranges include both ends.
 
 use gabion_rule::parse_size_bytes;
 

@@ -1,9 +1,4 @@
 //! The directives that declare zones and rules, and which of them are `local`.
-//!
-//! `stock` adds a further zone and rule for each `gabion_limit_req_zone` and
-//! `gabion_limit_conn_zone`, and fills the fields of `Sharing` that concern them.
-//!
-//! A `local` rule counts on this instance alone, and is not replicated.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,4 @@
-//! Splits a template into text and variables, as nginx does.
-//!
-//! nginx compiles a template such as `user-$http_x_user` itself, but does not say what is in it.
+//! Splits a template into text and variables as nginx does, since nginx does not say what is in it.
 //!
 //! A name ends at the first character that is not a letter, a digit or `_`. So `a-$b.${c}d` starts
 //! with `a-`, and has the variable `b` followed by `.`, and `c` followed by `d`.

@@ -1,10 +1,6 @@
 //! The leader's side of [`crate::leader::exact`]: serves the workers' connections on the driver's
 //! event loop.
 //!
-//! Each connection is a [`Worker`]. For every request it reads the claims, asks the keys' owners in
-//! a task, and sends the rulings back. It holds the resulting [`Permit`] until the worker has ended
-//! each claim, or disconnects.
-//!
 //! A new leader knows nothing of the grants and the queued requests (waiters) of the previous one.
 //! It pauses before it asks the owners, so that workers can send those again first.
 

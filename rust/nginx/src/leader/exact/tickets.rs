@@ -1,9 +1,7 @@
 //! A worker's side of [`crate::leader::exact`]: its requests that wait for rulings or hold grants.
 //!
-//! Each request gets a *ticket*, a number that identifies it in the records to and from the leader.
 //! A request stays here until all its claims have ended, so that it can be sent again to a new
-//! leader. This file does no I/O: the caller writes [`Tickets::output`] to the socket, and passes
-//! what it reads to [`Tickets::receive`].
+//! leader. This file does no I/O.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,4 @@
-//! Keeps a replaced driver from reading rows that its successor owns.
-//!
-//! Each driver gets its tables through a `Fence`, which stops it from reading them as soon as the
-//! lease has been acquired again.
+//! Keeps a replaced driver from reading rows once the lease has been acquired again.
 //!
 //! A driver outlives its lease if its worker stalls. If that driver announced a new row, the
 //! successor would find announced hits for a row that it has never seen. It would conclude that

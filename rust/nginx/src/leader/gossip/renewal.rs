@@ -2,8 +2,7 @@
 //!
 //! The lease expires after 500 ms, and the holder normally renews it in its polling loop. Starting
 //! or stopping a driver blocks that loop, and with many rules or little CPU can outlast a term.
-//! Workers would then take the lease from each other in turn, and none would replicate or save. So
-//! `gossip` wraps those steps in `keeping_lease`.
+//! Workers would then take the lease from each other in turn, and none would replicate or save.
 
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;

@@ -1,9 +1,5 @@
-//! Asks a worker's gossip thread to end.
-//!
-//! That thread sleeps between its checks of the lease that elects one worker to gossip. It sleeps
-//! in `Stop::wait`, so nginx's main thread can wake it at once with `Stop::ask` when the worker
-//! exits. The request is a flag that stays set, so it is not lost if the thread is busy at that
-//! moment.
+//! Asks a worker's gossip thread to end, and wakes it. The request is a flag that stays set, so it
+//! is not lost if the thread is busy at that moment.
 
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;

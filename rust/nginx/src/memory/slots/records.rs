@@ -1,9 +1,7 @@
 //! Records in shared memory which worker holds each slot. spec: slt-10
 //!
 //! The table of slots has only totals, so a crashed worker's slots would stay taken for ever.
-//! `SlotZone` therefore adds a record here before it takes a slot, and any other worker can release
-//! the recorded slots with `reap`. Records come in *chunks*, which a worker claims under its
-//! process id.
+//! Records come in *chunks*, which a worker claims under its process id.
 //!
 //! ```text
 //! owners   a bound on the chunks ever used, then a process id for each chunk; 0 if it is free

@@ -1,8 +1,6 @@
-//! Records when each rule last matched a request, which shows operators the rules that match
-//! nothing.
+//! Records when each rule last matched a request, so that operators can find unused rules.
 //!
-//! The time of the last match is one word in each shard of the statistics. The request path writes
-//! that word only when the second has changed, and a status report takes the latest of all shards.
+//! Each shard has one word, which the request path writes only when the second has changed.
 
 use gabion_pipeline::activity::LAST_MATCH;
 use gabion_table::Mem;

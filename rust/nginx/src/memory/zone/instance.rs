@@ -1,11 +1,6 @@
 //! What belongs to the whole instance: the gossip lease, the session, readiness, the generation of
-//! the rules, and the counts of waits for owners. These have one zone of a fixed name and size,
-//! which every reload keeps.
-//!
-//! The session numbers those drivers for the peers. *Readiness* says that a driver has received the
-//! peers' counts. The *generation* numbers the configurations that the master has described to
-//! older workers, whose queued requests must follow a reload. A reload can replace any zone of
-//! counters, so none of this can be kept there.
+//! the rules, and the counts of waits for owners. A reload can replace any zone of counters, so
+//! these have one zone of a fixed name and size, which every reload keeps.
 //!
 //! Every `Zone` is attached to that memory. A zone that is not attached keeps the lease, the
 //! session and readiness in its own header, so those words have the same positions in both. The
@@ -133,7 +128,8 @@ impl<M: Mem> Zone<M> {
         self.instance().load(AT_READY) == self.head.load(AT_INCARNATION)
     }
 
-    /// The generation of the newest rules.
+    /// The generation of the newest rules. A generation numbers the configurations that the master
+    /// has described to older workers, whose queued requests must follow a reload.
     pub(crate) fn generation(&self) -> u64 {
         self.load_extra(AT_GENERATION)
     }

@@ -1,10 +1,7 @@
 //! Offsets of the per-rule words between a zone's header and its table.
 //!
-//! In order, these are the statistics (by shard, then by rule), the control state, the counts of
-//! delays, and the board for the gossip status. Each section starts on a cache line of 8 words. A
-//! *shard* here is one copy of the statistics, which a worker chooses by its number.
-//!
-//! An existing zone has its number of shards in its header.
+//! Each section starts on a cache line of 8 words. An existing zone has its number of shards in its
+//! header.
 
 use gabion_pipeline::stats::Counter;
 use gabion_table::Mem;

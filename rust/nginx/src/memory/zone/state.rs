@@ -1,9 +1,5 @@
 //! Publishes the gossip status in the first zone, for all workers to read.
 //!
-//! Only one worker runs gossip, but any worker may get a request for the status or the metrics. So
-//! that worker posts its status as JSON on the zone's *board*, a double buffer in shared memory.
-//! The status lists the peers, and each rule's *bound* on how far the cluster can exceed its limit.
-//!
 //! The board has a fixed share of the zone. A status that outgrows it, with many peers or rules, is
 //! abridged there and published in full in the annex, a separate zone sized to fit.
 

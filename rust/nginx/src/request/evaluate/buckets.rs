@@ -1,11 +1,5 @@
 //! Token buckets that delay requests: `gabion_limit_req` zones, and rules with `delay`.
 //!
-//! Every zone is one rule of the catalog. The methods here have the pipeline charge a check for
-//! each bucket, and turn its findings into a rejection or a delay.
-//!
-//! A zone is decided as nginx's `limit_req` would: a request beyond the burst is rejected, and one
-//! within it may be delayed.
-//!
 //! A dry run of `gabion_limit_req`, called a [`Trial`], charges its zones. If the target of a
 //! redirect enforces one of those zones, it judges that charge by its own burst and delay. So the
 //! request is limited, and still counts once.

@@ -1,10 +1,4 @@
 //! Charges a request once its status and its cost are known.
-//!
-//! The pipeline's life cycle does the charging, and asks this file for each rule's cost.
-//!
-//! A cost is usually the one variable of `cost=`. Otherwise it is the rule's price from the rules
-//! file. If internal redirects have led the request through several upstreams, their costs are
-//! added up, as [`crate::request::reported`] describes.
 
 use gabion_pipeline::lifecycle::{Charging, Lifecycle};
 use gabion_pipeline::stats::Counter;

@@ -2,8 +2,6 @@
 //!
 //! A location's `gabion_limit` replaces that of its server. If the location then redirects a
 //! request to a location that merely inherits the server's rules, those rules must not come back.
-//! So each level has `Origins`, which are filled in while nginx merges the configuration. At
-//! request time, `redirect` compares the origins of the two locations.
 //!
 //! For example, a server has `gabion_limit site`, and its `location /api` has `gabion_limit api`.
 //! When `/api` redirects to a location without a `gabion_limit`, `replaces` is true, and `site` is

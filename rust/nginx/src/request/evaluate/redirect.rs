@@ -6,9 +6,6 @@
 //! - A rule that has already decided the request is *settled*, and does not count it again.
 //! - A rule that the target only inherits is *replaced* if an earlier location overrode that
 //!   directive and charged the request under its own rules.
-//!
-//! An *outcome* is the statistic that a rule counted for the request: its verdict, or the reason
-//! why it was skipped.
 
 use std::hint::cold_path;
 use std::iter;

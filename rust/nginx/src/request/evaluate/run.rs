@@ -1,10 +1,5 @@
 //! Decides a location's rules with [`Batch::run`], and continues with a request that needs more.
 //!
-//! A decision has three steps. *Selection* finds the rules that apply, and makes a check of each
-//! rule and its key. The *charge* tests and adds to the counters in shared memory (the zones). The
-//! *report* counts each result (finding) in the statistics. A *sole* rule is a location's only
-//! rule, which needs no selection.
-//!
 //! The `run_` methods are the request path, and are inlined into their callers. They admit a
 //! request whose rules only count. Any other request comes back as [`Unfinished`], either before or
 //! after its charge. [`Evaluator::finish_rules`] then handles redirects, costs, waits and denials

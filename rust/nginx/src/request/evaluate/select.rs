@@ -1,14 +1,6 @@
-//! Reads the values that rules need from nginx's variables, and only when a rule needs them.
+//! Selects the rules that apply to a request, and reads a variable only when a rule needs it.
 //!
-//! This is the first step of a decision. `Evaluator::select` offers the location's rules to the
-//! pipeline's `Selector`, which adds a check for every rule that applies. A rule that does not
-//! apply is skipped with a reason, for the statistics.
-//!
-//! A rule gets its key in one of two ways. A `gabion_limit_rule` has bindings, each a template of
-//! its own. A rule with `match: request` reads attributes, which all rules of a policy share.
-//!
-//! The last methods find the client's address, by which a network can be banned or exempt. Such a
-//! client is *held*. spec: ban-18
+//! A client whose network is banned or exempt is *held*. spec: ban-18
 
 use std::cell::Cell;
 use std::hint::cold_path;

@@ -1,8 +1,5 @@
-//! The evaluations of one client request, across phases, redirects and subrequests.
-//!
-//! nginx may run a request's phases many times. The [`State`] records which [`Stage`]s are done, so
-//! that no limit counts the request twice. It also keeps each result, of which the `$gabion_*`
-//! variables show the most severe.
+//! The evaluations of one client request, across phases, redirects and subrequests. nginx may run a
+//! request's phases many times, and no limit may count the request twice.
 
 use std::cell::Cell;
 use std::cmp::Reverse;
