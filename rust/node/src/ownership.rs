@@ -5,8 +5,8 @@
 //! admit slightly too much. Here one member decides for each key, at the cost of a round trip.
 //!
 //! `Ownership` is a state machine without I/O. Its caller passes in requests and the events of the
-//! message streams (*channels*) to peers. It then calls `advance`, sends the messages that come
-//! back, and takes the *rulings*: the outcome of each claim of the requests that are done.
+//! channels to peers. It then calls `advance`, sends the messages that come back, and takes the
+//! rulings of the requests that are done.
 //!
 //! # How a request is decided
 //!
@@ -15,19 +15,11 @@
 //! the hits that have been charged and granted leave room. The member then decides the request,
 //! charges its own counter, and *releases* the grant together with the new count. A claim that gets
 //! no answer in time is decided from local counts, which is called a *lapse*. A claim can also be
-//! for a *slot*, which a request in flight holds under a concurrency limit, or for a *reservation*,
-//! which holds an estimate of its cost until the real cost is known.
+//! for a slot or a reservation.
 //!
-//! - `roster` finds each key's owner, and makes sure that only one member answers for it.
-//! - `asker` is the asking side, which collects a ruling for each claim of a request.
-//! - `ledger` is the owner's side.
-//! - `gauges` holds the number of slots (requests in flight) that each peer has in use.
-//! - `queues` holds the requests that wait for a slot or for quota.
-//!
-//! These exchange messages over ordered channels and read counters through [`Books`], so a model
-//! checker can run them without a node or a table. A member that owns a key itself sends itself the
-//! same messages. A member's *view* is the set of members that it takes for owners.
-//! `docs/spec/exact.md` specifies what members must agree on.
+//! The protocol reads counters through [`Books`], so a model checker can run it without a node or a
+//! table. A member that owns a key sends itself the same messages. `docs/spec/exact.md` specifies
+//! what members must agree on.
 //!
 //! # Guarantee
 //!
@@ -106,13 +98,13 @@ pub struct Settled {
 
 /// The protocol's access to this member's counters and slots, which the caller implements.
 ///
-/// A *slot* is what a request in flight holds under a concurrency limit, and has a *weight*. A
-/// key's slots are stored under a 64-bit *id*. The *slot table* has this member's weight for each
-/// id, and the sum of its peers' weights.
+/// A slot's *weight* is 1 under a concurrency limit, or a request's estimated cost. A key's slots
+/// are stored under a 64-bit *id*. The *slot table* has this member's weight for each id, and the
+/// sum of its peers' weights.
 pub trait Books {
     /// The verdict on a claim by all hits that this member knows of, without charging it.
     fn peek(&mut self, claim: &Claim) -> Option<Verdict>;
-    /// This member's counts of a window, in the epoch (time bucket) of `at_ns` and in the next.
+    /// This member's counts of a window, in the epoch of `at_ns` and in the next.
     fn own_counts(&mut self, counter: Counter, at_ns: u64) -> [u32; 2];
     /// Called before a counter's first grant, and with `false` after its last has ended.
     fn set_granting(&mut self, counter: Counter, is_granting: bool);

@@ -1,13 +1,7 @@
-//! Registers: the replicated values that are not counts.
+//! Registers: the replicated values that are not counts, such as reset generations, flags and bans.
 //!
-//! An operator's command at one member, such as a reset, must take effect at all members. It is
-//! therefore written to a register, a named value that members pass on to each other.
-//!
-//! The registers are the limiters' reset generations (`generation` in the code; raising one
-//! restarts a limiter's counters), flags, tombstones (key resets, bans and retirements), manual
-//! bans and exemptions, customers' names, and the keys that have left a lookup. Merging keeps the
-//! higher value, so the result does not depend on arrival order and needs no coordinator. The
-//! number of registers of each kind is bounded.
+//! Merging keeps the higher value, so the result does not depend on arrival order and needs no
+//! coordinator. The number of registers of each kind is bounded.
 //!
 //! # Replication
 //!
@@ -20,9 +14,6 @@
 //! acknowledged. A control command therefore survives if its writer dies after reaching one peer.
 //! The value is not echoed to its sender if that link was up to date, so one command costs between
 //! n - 1 and n (n - 1) frames in a cluster of n.
-//!
-//! A flag switches a rule for a percentage of keys. A *retirement* merges the counts of a departed
-//! member, and a *lookup* is an operator's list of keys.
 // spec: ord-11
 // defines: ord-10
 
@@ -67,7 +58,7 @@ pub(crate) struct Changes {
     tombstones: Vec<u8>,
     manual: ManualBytes,
     former: Vec<u8>,
-    /// Customers' names, already encrypted (*sealed*).
+    /// Customers' names, already encrypted.
     names: Vec<u8>,
 }
 

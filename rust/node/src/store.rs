@@ -4,25 +4,14 @@
 //! per origin, and a key's total is the sum over its origins. Lost, duplicated or reordered frames
 //! therefore only delay convergence. spec: rep-1
 //!
-//! # Layout
-//!
-//! - A cell (29 bytes) holds one key's local count in one epoch, and the start of a linked list of
-//!   *chunks* (16 bytes), each with the counts of two remote origins.
-//! - An epoch group indexes the cells of one limiter and epoch, which expire together. It also
-//!   keeps a running digest (row count and hash) per origin, which repair compares with a peer's.
-//!
 //! A count only rises, until its cell expires or is evicted, or until compaction moves the count to
-//! another origin (see `archive`).
-//!
-//! # Capacity
+//! another origin (see `archive`). A [`Cell`] takes 29 bytes, and each [`Chunk`] of two remote
+//! counts takes 16.
 //!
 //! The cell budget caps the cells, the chunks, the origins and the epoch groups. All rules draw
 //! cells and chunks from two shared pools, so an idle rule holds none. When a pool is full, `evict`
 //! decides which count is lost. Rejections and evictions are logged and counted by cause, and they
 //! widen the over-admission bound that the rule reports.
-//!
-//! The local count (`own`) rises with each hit, and peers are sent only its *published* part
-//! (`emitted`). Origins are stored as 16-bit indexes.
 // defines: rep-2
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -117,7 +106,7 @@ pub(crate) struct Cells {
     cells: Pool<Cell>,
     chunks: Pool<Chunk>,
     origins: Origins,
-    /// The departed origins whose counts are merged into one count per key, the *archive*.
+    /// The departed origins whose counts are merged into one count per key, the archive.
     retired: Retired,
     /// For limiters that have lost counts, the cluster time until which those would have counted.
     losses: BTreeMap<u16, u64>,

@@ -1,8 +1,5 @@
 //! Packs a queued request's tenant and priority into the id of its ask. spec: que-13
 //!
-//! Under an exact limit, one member *owns* each key and grants its quota. A *tenant* is a group of
-//! requests, such as one customer's, and the owner serves the tenants of a queue in turn.
-//!
 //! The ask message has no field for a tenant, and a new message would be unknown to earlier
 //! releases. But those releases number their own asks from 1, and treat the ids of other members as
 //! opaque. So the high bits of the id are free to carry the tenant, and any owner can answer the
@@ -23,7 +20,7 @@ const QUEUED: u64 = 1 << 62;
 const FIRST: u64 = 1 << 61;
 const SERIAL_BITS: u32 = 61 - Tenant::BITS;
 
-/// What an ask's id tells the owner about the queued request (the *waiter*) behind it.
+/// What an ask's id tells the owner about the waiter behind it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Tag {
     pub(super) tenant: Tenant,

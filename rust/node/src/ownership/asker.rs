@@ -1,15 +1,5 @@
 //! The asking side of exact limits: parks each request, and collects a ruling on each of its
-//! claims.
-//!
-//! Under an exact limit, one member *owns* each key and decides who gets its quota. A request at
-//! any member waits here (is *parked*) until the owners of all its keys have ruled. The adapter
-//! then admits or denies it.
-//!
-//! The asker sends each claim to the counter's owner as an ask. The owner grants it, denies it, or
-//! reports the limit as *full*: only grants to other requests are in the way, and it will answer
-//! when those end. The adapter later ends each claim, and the asker *releases* the grant with the
-//! hits that were charged. A claim is for quota or for a slot. Its `hold` says how long its grant
-//! lasts. spec: exa-7, exa-8
+//! claims. spec: exa-7, exa-8
 //!
 //! # Avoiding deadlock
 //!
@@ -34,9 +24,9 @@
 //!
 //! # Capacity
 //!
-//! A member has at most 65,536 asks and grants. Further requests *lapse*, which means that they are
-//! decided from local counts. From half that many parked requests, a request is denied if those
-//! parked for its key already want the whole limit. One key can therefore not cause its own lapse.
+//! A member has at most 65,536 asks and grants. Further requests lapse. From half that many parked
+//! requests, a request is denied if those parked for its key already want the whole limit. One key
+//! can therefore not cause its own lapse.
 //!
 //! A member that already has 16,384 asks makes each request ask for one claim at a time.
 // defines: exa-13
@@ -89,7 +79,7 @@ struct Request {
     asked: usize,
     /// The rulings on claims after the current one, by index.
     early: BTreeMap<usize, Ruling>,
-    /// The rulings that the request got while it waited in queues (its *turns*), by claim index.
+    /// The rulings that the request got while it waited in queues (its turns), by claim index.
     /// Those claims are not asked again.
     turns: Vec<Option<Ruling>>,
     started_ns: u64,
@@ -113,8 +103,8 @@ pub(super) struct Ask {
     is_granted: bool,
     /// Whether its owner has said that it must wait.
     is_full: bool,
-    /// The member that was asked. `None` if the key had no owner, if the message stream (*channel*)
-    /// to the owner has closed, or if the claim was registered as already granted.
+    /// The member that was asked. `None` if the key had no owner, if the channel to the owner has
+    /// closed, or if the claim was registered as already granted.
     owner: Option<u64>,
     /// The later owners that were told of the grant.
     heirs: Vec<u64>,

@@ -1,28 +1,15 @@
-//! Tracks the slots (requests in flight) that peers have in use.
+//! Tracks the slots that peers have in use, and the marks of keys with waiters.
 //!
-//! A concurrency limit applies to the whole cluster, so a member must know what its peers have in
-//! flight. A slot's *weight* is 1 under such a limit, or a request's estimated cost. Unlike counts,
-//! these numbers also fall, so they cannot merge by maximum. They travel over a reliable, ordered
-//! stream to each peer (a *channel*) instead.
+//! Unlike counts, slots also fall, so they cannot merge by maximum. Each member sends a *gauge* per
+//! key over its ordered channels instead: the absolute weight of its slots. The sum of the peers'
+//! gauges is written to the slot table, where requests read it. spec: slt-5
 //!
-//! Each member sends a *gauge* per key: the absolute weight of its slots. Keys are named by a
-//! 64-bit id. The sum of the peers' gauges is written to this member's slot table, where requests
-//! read it. spec: slt-5
+//! A channel starts with all gauges and then the message `Greeted`. When it closes they become
+//! *stale*, and are dropped after 500 ms unless the peer has sent them again, as it does after a
+//! reload. Meanwhile they still make requests wait, but cannot be confirmed and so deny none.
 //!
-//! A channel delivers a peer's gauges in order, so the last one is the latest. When the channel
-//! closes they become *stale*, and are dropped after 500 ms unless the peer has sent them again, as
-//! it does after a reload. Meanwhile they still make requests wait, but cannot be confirmed and so
-//! deny none.
-//!
-//! Gauges also carry *marks*, which say that requests are queued for a key (see `queues::marks`).
-//!
-//! In nginx the slot table outlives the driver, the gossip loop that runs this code. A new driver
-//! therefore rewrites the weights that the earlier driver left, once it has heard from every peer.
-//!
-//! `Books` is the access to the slot table, and the `Roster` lists the peers with an open channel.
-//! A channel starts with all gauges and then the message `Greeted`. The *ledger* is the part of a
-//! key's owner that answers requests. Before it denies one for a peer's slots, it has that peer
-//! *confirm* them, since the gauge may be out of date.
+//! In nginx the slot table outlives the driver. A new driver therefore rewrites the weights that
+//! the earlier driver left, once it has heard from every peer.
 //!
 //! A member keeps at most 4,194,304 gauges, and counts the gauges that it drops. It logs the weight
 //! of a closed channel's gauges, unless the peer had said that it was leaving.

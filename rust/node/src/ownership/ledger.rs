@@ -1,9 +1,7 @@
 //! The owner's side of exact limits: answers the members' asks for the keys that this member owns.
 //!
-//! An *ask* requests hits on one counter. The owner grants it while the hits that have been charged
-//! and granted leave room. Each counter with asks or grants has an [`Account`], which makes that
-//! decision. The ledger routes messages to the accounts, and decides when each is evaluated.
-//! spec: exa-7
+//! The ledger routes messages to the [`Account`] of each counter, and decides when each account is
+//! evaluated. spec: exa-7
 //!
 //! A grant ends in the same message that reports its hits, so they count at every moment. If gossip
 //! brings them sooner, they count twice for a while, which can delay an ask but never denies one.
@@ -26,9 +24,6 @@
 //! The owner pings the holders of its grants, to notice soon if one dies. When a member's channel
 //! closes, its asks and grants are dropped. The grants of requests in flight stay for a second as
 //! *orphans*, since the member may only be reloading and will then register them again.
-//!
-//! A peer *confirms* its gauge on request, because an old one must not deny an ask. A *tenant* is a
-//! group of queued requests, and an *inherited* grant is one that an earlier owner gave.
 // defines: que-6
 
 mod account;

@@ -1,39 +1,22 @@
-//! The requests that wait at this member for a slot or for quota, called *waiters*.
+//! The queues of requests that wait at this member for a slot or for quota.
 //!
-//! A rule with a queue lets a request wait instead of being denied. It waits for a *slot* under a
-//! concurrency limit, or for quota under a rate. Each key has an *owner*, the one member that
-//! grants both, so that waiters at all members are served in one order. A *tenant* is a group of
-//! requests with the same value of `fair_by`. The *exact timeout* is the range of time for which a
-//! request waits for an owner's answer.
-//!
-//! A waiter joins the [`Line`] of its key and limit, and sends an ask to the key's owner. The owner
-//! serves tenants and members in turn, and its grant is the waiter's *turn*. A request first gets a
-//! turn in each of its queues, one after the other, and then the *asker*, the component that sends
-//! all asks, collects its other claims. A request is identified by its *ticket*, and its adapter is
-//! the proxy module or server that received it.
+//! A [`Waiter`] joins the [`Line`] of its key and limit, and sends an ask to the key's owner, so
+//! that waiters at all members are served in one order. A request first gets a [`Turn`] in each of
+//! its queues, one after the other, and then the asker collects its other claims.
 //!
 //! # Which waiters ask
 //!
-//! A line has a *lane* for each tenant, in order of arrival. All its requests ask at once, until
-//! the owner reports the key as full. From then until it is empty, the line is *contended*. Slots
-//! come free one by one, so in a contended line for slots only the *front* of each lane asks: one
-//! request for every 8 slots of the limit, from 1 to 64. In a line for quota all waiters go on
-//! asking, unless the line was *paused* because a grant could not be had or used.
+//! All requests of a line ask at once, until the owner reports the key as full. From then until it
+//! is empty, the line is *contended*. Slots come free one by one, so in a contended line for slots
+//! only the *front* of each lane asks: one request for every 8 slots of the limit, from 1 to 64. In
+//! a line for quota all waiters go on asking, unless the line was *paused* because a grant could
+//! not be had or used.
 //!
-//! An ask that gets neither a grant nor that report within the exact timeout's maximum *lapses*,
-//! which means that it is decided locally. Its request is admitted if this member's own slots and
-//! counts leave room, and otherwise rejoins.
+//! An ask that gets neither a grant nor that report within the exact timeout's maximum lapses. Its
+//! request is admitted if this member's own slots and counts leave room, and otherwise rejoins.
 //!
-//! # Marks and recalls
-//!
-//! Under a rule that is not exact, a new request takes a free slot without asking, and could
-//! overtake the waiters. A *mark* is a flag on the key that makes new requests at every member ask
-//! the owner too. A contended line holds its key's mark, and so does a waiter that keeps a turn
-//! while it waits in another line.
-//!
-//! After a reload, a flag change, a reset or a ban, other rules may apply to a waiter. A *recall*
-//! then returns all waiters to their adapter, which selects their rules again and queues them anew.
-//! They come back in any order, so no line asks until the recall ends.
+//! A contended line holds its key's mark (see `marks`), and so does a waiter that keeps a turn
+//! while it waits in another line. No line asks during a recall (see `recall`).
 //!
 //! # When a waiter is denied
 //!

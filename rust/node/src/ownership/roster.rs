@@ -1,12 +1,8 @@
 //! Finds the owner of a key, and makes sure that only one member answers for it.
 //!
-//! Each key under an exact limit has one owner. There is no election: each member computes the
-//! owner from what its peers have announced over their *channels*, the reliable message streams
-//! between members.
-//!
-//! A member's *view* is the set of members that it takes for owners. It asks the member of its view
-//! that ranks highest for the key, by rendezvous hashing, so a change of members moves only that
-//! member's keys. spec: exa-2
+//! There is no election. A member's *view* is the set of members that it takes for owners. It asks
+//! the member of its view that ranks highest for the key, by rendezvous hashing, so a change of
+//! members moves only that member's keys. spec: exa-2
 //!
 //! Views differ while members join and leave, and two owners of one key could each grant its whole
 //! limit. So every member announces its view to every peer. An owner answers for a key only while

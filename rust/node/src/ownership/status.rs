@@ -1,11 +1,5 @@
 //! What operators see of the rules with `pace: exact`: who owns their keys, and whether each rule
 //! is exact at present.
-//!
-//! Under such a rule, one member (the key's *owner*) grants each key's quota to the others, so the
-//! cluster admits no more than the limit. That holds only while the members agree on the owners and
-//! reach them. Otherwise requests are decided from replicated counts, as under `pace: fast`.
-//! `Node::exact_status` fills in these types, so that status pages and metrics can say when and
-//! why.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -19,8 +13,7 @@ pub struct ExactStatus {
     pub rules: BTreeMap<u64, RuleStatus>,
     /// The members that own keys.
     pub owners: Vec<Owner>,
-    /// How many of the peers' reports of their requests in flight (*gauges*) were dropped for lack
-    /// of memory.
+    /// How many of the peers' reports of their slots in use were dropped for lack of memory.
     pub dropped_gauges: u64,
     /// How often a peer fell silent, so that its keys may have had two owners.
     pub peer_timeouts: u64,

@@ -1,8 +1,4 @@
 //! The driver's entry points for requests that wait in a queue, for a slot or for quota.
-//!
-//! The driver (the gossip thread's loop) passes such a request to [`Ownership::enqueue`], and later
-//! collects the outcome from `Ownership::take_rulings`, as for a request without a queue. The
-//! `queues` module does the work.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +22,7 @@ pub struct Waiter {
 
 impl Ownership {
     /// As [`Ownership::ask`], for a request that waits in its rules' queues instead of being
-    /// denied.
+    /// denied. [`Ownership::take_rulings`] returns the outcome.
     pub fn enqueue(&mut self, waiter: &Waiter, books: &mut dyn Books, times: Times) {
         self.with_queues(books, times, |queuer| {
             let ticket = waiter.ticket;

@@ -1,10 +1,9 @@
 //! The registers of *former keys*: keys that have left a lookup. spec: use-8
 //!
-//! A *lookup* is an operator's list of keys, such as customers, and a register is a value that
-//! every member stores and passes on. A usage export lists the keys of a lookup, and must still
-//! list a customer who was removed during the period. Each removal is therefore replicated, and
-//! kept until its expiry. The same registers carry *notes*, which tell an export what it may lack,
-//! such as the times at which a list was missing or a member stopped.
+//! A usage export lists the keys of a lookup, and must still list a customer who was removed during
+//! the period. Each removal is therefore replicated, and kept until its expiry. The same registers
+//! carry *notes*, which tell an export what it may lack, such as the times at which a list was
+//! missing or a member stopped.
 
 use std::collections::BTreeMap;
 

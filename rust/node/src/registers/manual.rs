@@ -1,16 +1,7 @@
 //! The registers of bans and exemptions that an operator has given manually. spec: ban-13
 //!
-//! A ban denies a client's requests, and an exemption frees a client from limits. Each is a
-//! register: a value that members pass on to each other, and merge so that all end up with the same
-//! one. A change moves the entry to the end of the register log, from which each link sends.
-//!
-//! An entry has a *term*, which says when the ban or exemption was given and when it ends, and a
-//! separate expiry of the register. An entry that has ended or was lifted stays until that expiry,
-//! so that an older copy at a peer cannot bring it back.
-//!
-//! The entry's own `until_ms` is that expiry, and `term.until_ms()` is the end of the ban or
-//! exemption. An entry is identified by its *name*: what it applies to, and whether it is a ban or
-//! an exemption.
+//! An entry that has ended (`term.until_ms()`) or was lifted stays until its register expires
+//! (`until_ms`), so that an older copy at a peer cannot bring it back.
 //!
 //! A member stores 16,384 registers, and refuses a command that would make more than 4,096 active.
 //! When the store is full, the register that was lifted or ended first is evicted. A peer that

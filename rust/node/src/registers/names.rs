@@ -1,13 +1,8 @@
 //! The part of the register log that replicates customers' names, for usage exports. spec: use-8
 //!
-//! Counter keys are hashes, so an export needs the customers' names to label its figures. Members
-//! share them through the *register log*, the numbered list of changed values from which each link
-//! sends.
-//!
-//! A member can have a name for each of its customers, so the node keeps no copy of them. Its log
-//! only says which *places* (indexes) in the adapter's store have changed, and a frame gets what is
-//! there when it is sent. The adapter *seals* (encrypts) the names, so they are opaque bytes here.
-//! Names that arrive wait here until the adapter merges them.
+//! A member can have a name for each of its customers, so the node keeps no copy of them. The log
+//! only says which indexes in the adapter's store have changed, and a frame gets what is there when
+//! it is sent. The adapter *seals* (encrypts) the names, so they are opaque bytes here.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -19,10 +14,10 @@ use super::Registers;
 /// The most bytes of received names that are kept, in case the adapter never takes them.
 const RECEIVED_BYTES_MAX: usize = 1 << 24;
 
-/// The adapter's store of names.
+/// The adapter's store of names, with which a usage export labels the hashed counter keys.
 pub trait NameSource: Debug + Send + Sync + RefUnwindSafe {
     /// Seals the names at the first few `indexes` into at most `room` bytes. Returns the sealed
-    /// bytes, and how many places it has used, which is at least one.
+    /// bytes, and how many indexes it has used, which is at least one.
     fn for_peers(&self, indexes: &mut dyn Iterator<Item = u32>, room: usize) -> (Vec<u8>, usize);
 
     /// Seals all names, with the texts that peers must not get.
@@ -95,7 +90,7 @@ impl NameLog {
         std::mem::take(&mut self.waiting)
     }
 
-    /// Keeps only the latest change of each place, once half of the log may be outdated. A log of
+    /// Keeps only the latest change of each index, once half of the log may be outdated. A log of
     /// up to 16,384 changes is left as it is.
     fn compact(&mut self) {
         if self.changes.len() > 2 * self.distinct.max(1 << 13) {
@@ -109,7 +104,7 @@ impl NameLog {
 }
 
 impl Registers {
-    /// Records that the names at these places have changed.
+    /// Records that the names at these indexes have changed.
     pub(crate) fn log_names(&mut self, indexes: &[u32]) {
         for &index in indexes {
             self.head += 1;

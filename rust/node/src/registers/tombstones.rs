@@ -12,10 +12,8 @@
 //! Each kind has its own capacity, and further tombstones are rejected. A member keeps `max` key
 //! resets, `max` retirements of origins or ranges, `MAX_BANS` bans and 65,535 retained limiters.
 //!
-//! A *retired origin* is a past run of a member, whose counts have been merged with those of other
-//! past runs. A *retained limiter* is a removed rule whose counts are kept. Both use the
-//! `Retirement` record, and a ban uses the record of a key reset, with an epoch that no count has.
-//! An epoch is one time bucket, and a *range* retires all runs whose numbers lie in it.
+//! Retired origins and retained limiters both use the `Retirement` record. A ban uses the record of
+//! a key reset, with an epoch that no count has.
 // spec: ord-15
 
 use std::collections::BTreeMap;

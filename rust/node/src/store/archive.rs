@@ -1,10 +1,9 @@
 //! Compaction: sums the counts of departed members into one count per key, the *archive*.
 //!
-//! Every restart creates a new origin (one run of a member), so a window of a month would otherwise
-//! collect counts of ever more origins. One member therefore *retires* departed origins, singly or
-//! as a range of incarnations, by replicating a tombstone. Every member that learns of it moves
-//! those origins' counts into the archive, which replicates like any other origin.
-//! spec: rep-19, rep-20, rep-24
+//! Every restart creates a new origin, so a window of a month would otherwise collect counts of
+//! ever more origins. One member therefore *retires* departed origins, singly or as a range of
+//! incarnations, by replicating a tombstone. Every member that learns of it moves those origins'
+//! counts into the archive, which replicates like any other origin. spec: rep-19, rep-20, rep-24
 //!
 //! No hit may count twice, which takes two precautions:
 //!
@@ -15,13 +14,6 @@
 //!   the total at 30. Late counts of 25 and 10 raise it to 35.
 //!
 //! Epochs that count for ten minutes or less are never compacted, since they soon expire anyway.
-//!
-//! An incarnation is the number of one run, and a *dated* one sorts by its start time, which makes
-//! ranges possible.
-//!
-//! A cell has this member's count (`own`), and a linked list (*chain*) of *chunks* with two remote
-//! counts each. An epoch group has a digest (row count and hash) of each remote origin's counts,
-//! with the origin's role.
 //!
 //! Using the larger count can undercount by at most the archive, until the window ends. That
 //! happens if both sides of a partition compact after dropping each other from discovery, or if a

@@ -1,18 +1,12 @@
 //! Digests by key partition, and operations on the counts of all origins at once.
 //!
-//! Repair finds the rows that differ between two members by splitting an epoch group (the cells of
-//! one limiter and epoch) into 2^`bits` partitions of keys, and comparing a sum of row hashes for
-//! each partition. Only the partitions that differ are sent. spec: rep-7
+//! Repair finds the rows that differ between two members by splitting an epoch group into 2^`bits`
+//! partitions of keys, and comparing a sum of row hashes for each partition. Only the partitions
+//! that differ are sent. spec: rep-7
 //!
-//! When each member sends directly to every peer, those sums cover one origin (one run of a
-//! member); an origin of `None` is this member. With forwarding they cover all origins, and are
-//! called *whole* sums. A whole digest adds up each origin's digest times a hash of the origin's
-//! name, its *weight*, so two members match only if they hold the same counts from the same
-//! origins. spec: wire-82
-//!
-//! A cell holds one key's counts, with those of remote origins in a linked list (its *chain*) of
-//! *chunks*, which have two places each. With forwarding, one message has the counts of many
-//! origins, which `raise_many` merges in one pass.
+//! Those sums cover one origin, where `None` is this member, or with forwarding all origins. Such a
+//! *whole* digest adds up each origin's digest times a hash of the origin's name, its *weight*, so
+//! two members match only if they hold the same counts from the same origins. spec: wire-82
 
 use gabion_wire::{Origin, origin_weight, partition_of, row_digest};
 

@@ -1,15 +1,10 @@
 //! Makes space for a new count when the store's pool of cells or of chunks is full.
 //!
-//! The store holds the replicated counts. A cell is the record of one key in one epoch, and its
-//! *chunks* hold the counts of remote origins (runs of other members). All rules draw both from
-//! shared pools of a fixed size, and each insertion calls `ensure_capacity` first.
-//!
 //! Space is taken in this order:
 //!
-//! 1. From epoch groups (the cells of one limiter and epoch) that have expired but are not freed
-//!    yet.
+//! 1. From epoch groups that have expired but are not freed yet.
 //! 2. From epochs that no longer count, and are only kept for a while longer (their grace period).
-//! 3. From the *donor*, the rule that [`Usage`] names. Among rules of equal priority that is the
+//! 3. From the donor, the rule that [`Usage`] names. Among rules of equal priority that is the
 //!    largest, so a flood of keys under one rule never stops a smaller rule's replication. The
 //!    donor loses the cell with the lowest total among 16 sampled cells.
 //!
@@ -22,10 +17,6 @@
 //! from another long quota.
 //!
 //! Eviction can cause an undercount, but never a double count.
-//!
-//! Each epoch group has a running digest (hash) of each origin's counts. Members compare those, and
-//! *repair* an epoch group by fetching the counts that differ. An epoch group is `lossy` once it
-//! has refused or evicted a count.
 // defines: rep-13
 
 use gabion_admit::period::{FEW_HITS, Priority};
@@ -39,8 +30,8 @@ use crate::store::origins::OriginIdx;
 const SAMPLE_CELLS: usize = 16;
 /// Cells visited at most to fill that sample.
 const SEARCH_CELLS: usize = 2_048;
-/// The total that a loss mark ranks as, so that it is evicted last. The mark is a reserved key
-/// which says that an epoch lacks counts, and only a member that holds the mark passes it on.
+/// The total that a loss mark ranks as, so that it is evicted last. Only a member that holds the
+/// mark passes it on.
 pub(super) const MARK_WORTH: u32 = u32::MAX;
 
 /// One of the two pools that rules share.

@@ -1,8 +1,5 @@
-//! Drops epoch groups (the cells of one limiter and epoch) whose epoch is over, and frees their
-//! records in bounded batches, so that the end of a large epoch does not stall gossip. spec: time-5
-//!
-//! The node calls `expire` periodically and `reclaim` until nothing is left. A full store also
-//! drops ended epochs early, through `drop_ended_group`.
+//! Drops epoch groups whose epoch is over, and frees their records in bounded batches, so that the
+//! end of a large epoch does not stall gossip. spec: time-5
 //!
 //! An epoch has two deadlines: when it stops counting, and when it is dropped. The time between
 //! them is its *grace period*:
@@ -11,12 +8,6 @@
 //! - A fixed window's epoch, called a *period*, stays until the next period ends. It is replicated
 //!   meanwhile, because usage exports read it.
 //! - A token bucket's interval has no grace period.
-//!
-//! Epoch groups are queued by deadline, so the cost depends on how many expire, not on the number
-//! of rules.
-//!
-//! A rule holds *quotas* if it lasts over a day or is a window whose keys have limits of their own.
-//! That gives it a higher priority in a full store.
 
 use gabion_admit::period::{DAY_NS, Periods};
 
@@ -54,7 +45,7 @@ impl Cells {
     }
 
     /// The cluster time until which a decision or an export can need an epoch. Only a period is
-    /// needed during its grace period, and not if it was *given up* for lack of space. spec: use-1
+    /// needed during its grace period, and not if it was given up for lack of space. spec: use-1
     pub(crate) fn needed_until_ns(&self, limiter: u16, epoch: u64) -> u64 {
         let (end_ns, drop_ns) = self.deadlines_ns(limiter, epoch);
         let is_given_up = self.given_up.get(&limiter) == Some(&epoch);
@@ -65,7 +56,8 @@ impl Cells {
         }
     }
 
-    /// Drops the epoch groups whose grace period is over at `cluster_ns`.
+    /// Drops the epoch groups whose grace period is over at `cluster_ns`. Epoch groups are queued
+    /// by deadline, so the cost depends on how many expire, not on the number of rules.
     pub(crate) fn expire(&mut self, cluster_ns: u64) {
         self.expired_ns = cluster_ns;
         while let Some(&(end_ns, group_id)) = self.live.first()
@@ -139,8 +131,8 @@ impl Cells {
     }
 
     /// Whether the ended period of the rule `owner` must be kept for usage exports, because the
-    /// rule holds quotas (it is above the lowest priority). A period shorter than a day is dropped
-    /// all the same if the rule must make space at its own cost. spec: use-4
+    /// rule holds quotas. A period shorter than a day is dropped all the same if the rule must make
+    /// space at its own cost. spec: use-4
     fn keeps_previous(&self, owner: u16, is_own_cost: bool) -> bool {
         let is_long = self.limiters[usize::from(owner)].epoch_ns >= DAY_NS;
         self.periods_of(owner).is_some()

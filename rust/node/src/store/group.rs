@@ -1,14 +1,4 @@
 //! An epoch group: the part of the store for one limiter and epoch, whose cells expire together.
-//!
-//! The store holds every count that a member knows.
-//!
-//! An epoch group has the index from keys to cells, and a running digest for each origin (one run
-//! of a member) that has counts on it. A digest is a row count and a sum of row hashes, so it can
-//! be updated with each count and compared with a peer's without reading any cell. If two digests
-//! differ, *repair* fetches the missing rows from that peer.
-//!
-//! Origins that have departed are eventually *retired*: their counts are merged into one count per
-//! key, the *archive*.
 
 use super::archive::Role;
 use super::index::Index;
@@ -25,7 +15,9 @@ pub(crate) struct Backoff {
     pub(crate) hash: u32,
 }
 
-/// One origin's digest and repair state in one epoch group.
+/// One origin's digest and repair state in one epoch group. A digest is a row count and a sum of
+/// row hashes, so it can be updated with each count and compared with a peer's without reading any
+/// cell.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OriginSum {
     pub(crate) origin: OriginIdx,
@@ -64,8 +56,7 @@ pub(crate) struct EpochGroup {
     /// Counts of a retired origin have arrived since its counts were merged into the archive. They
     /// may be in the archive already.
     pub(super) has_late_counts: bool,
-    /// The records that it takes from the store's two pools. A chunk holds two remote origins'
-    /// counts of one cell.
+    /// The records that it takes from the store's two pools.
     pub(super) cell_count: u32,
     pub(super) chunk_count: u32,
 }

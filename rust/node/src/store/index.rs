@@ -1,16 +1,13 @@
 //! The index from keys to cell ids for one (limiter, epoch), using extendible hashing.
 //!
-//! A cell is the store's record of one key's counts. The index keeps only 4 bytes per word and no
-//! keys, so each operation takes a `key_of` function that reads a key from its cell.
-//!
-//! Repair compares keys with a peer by *partition*, which is the set of keys with the same leading
-//! bits. The index is ordered by the same bits, so `visit` can list a partition without a full
-//! scan.
+//! The index keeps only 4 bytes per word and no keys, so each operation takes a `key_of` function
+//! that reads a key from its cell.
 //!
 //! A directory maps a key's leading bits to a page with linear probing. Growth splits one page at a
 //! time, which avoids memory spikes and long pauses. Consecutive digest partitions
-//! ([`gabion_wire::partition_of`]) lie in consecutive directory entries. Keys are normally uniform
-//! hashes; if many share their leading bits, the page grows instead of splitting endlessly.
+//! ([`gabion_wire::partition_of`]) lie in consecutive directory entries, so `visit` lists a
+//! partition without a full scan. Keys are normally uniform hashes; if many share their leading
+//! bits, the page grows instead of splitting endlessly.
 
 use gabion_rule::Key;
 

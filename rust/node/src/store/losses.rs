@@ -1,11 +1,9 @@
 //! Remembers where the store has lost counts for lack of capacity. spec: bnd-13, use-6
 //!
-//! The store holds the replicated counts, by limiter and epoch, in pools of a fixed size. When it
-//! must refuse or evict a count, two readers need to know. The reported over-admission bound allows
-//! for it until the lost counts would have expired. A usage export must say that its figures are
-//! incomplete, so the pump (which moves counts between the node and the counter table) takes each
-//! lost epoch and sets its *loss mark*: a reserved key that replicates like a count. The marks are
-//! also kept here, outside the pools, so that they reach the state file even when no cell is free.
+//! The reported over-admission bound allows for a loss until the lost counts would have expired. A
+//! usage export must say that its figures are incomplete, so the pump sets the loss mark of each
+//! lost epoch. The marks are also kept here, outside the pools, so that they reach the state file
+//! even when no cell is free.
 
 use gabion_wire::Origin;
 
@@ -58,8 +56,7 @@ impl Cells {
         self.expired_ns < drop_ns
     }
 
-    /// Like `note_loss`, for the limiter and epoch of an epoch group, the store's group of their
-    /// cells.
+    /// Like `note_loss`, for the limiter and epoch of an epoch group.
     pub(super) fn note_loss_on(&mut self, group: u32) {
         if let Some(group) = self.group(group) {
             self.note_loss(group.limiter, group.epoch);
@@ -73,8 +70,8 @@ impl Cells {
             .is_some_and(|until_ns| cluster_ns < *until_ns)
     }
 
-    /// The store's 16-bit index for an origin (one run of a member) that has counts for `group`;
-    /// `None`, and a loss, if none is free.
+    /// The store's 16-bit index for an origin that has counts for `group`; `None`, and a loss, if
+    /// none is free.
     pub(crate) fn intern_on(&mut self, group: u32, origin: Origin) -> Option<OriginIdx> {
         let index = self.intern(origin);
         if index.is_none() {

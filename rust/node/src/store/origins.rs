@@ -1,9 +1,8 @@
 //! Interns origins: maps each (node id, incarnation) to a 16-bit index and back. spec: link-13
 //!
-//! An origin is one run of a member. Its name has 16 bytes, so the store keeps this index beside
-//! each count instead. Indexes are reference-counted by the epoch groups (limiter and epoch) that
-//! hold the origin's counts, and are reused only when none does. The table is bounded. Incarnations
-//! of one node are separate origins, and none supersedes another.
+//! An origin's name has 16 bytes, so the store keeps this index beside each count instead. An index
+//! is reused only when no epoch group holds the origin's counts. Incarnations of one node are
+//! separate origins, and none supersedes another.
 
 use std::collections::BTreeMap;
 

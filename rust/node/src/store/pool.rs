@@ -1,8 +1,4 @@
-//! A bounded slab of fixed-size records.
-//!
-//! The store of replicated counts keeps its millions of small records in two such pools, and links
-//! them by 32-bit ids instead of pointers. An id is a page number times 128 plus an offset, so id
-//! 300 is offset 44 of page 2.
+//! A bounded slab of fixed-size records with 32-bit ids. Id 300 is offset 44 of page 2.
 //!
 //! Records live in pages, so ids stay valid while the slab grows and there is no reallocation
 //! spike. The lowest free id is used first, which packs records into the early pages, and an empty

@@ -1,8 +1,4 @@
-//! Brings the cells of a batch of keys into the CPU's caches.
-//!
-//! The store can hold millions of cells, each with one key's counts in one epoch and a linked list
-//! of *chunks* for the counts of other members. The node calls these methods just before it works
-//! through a batch, such as the counts of a received frame. They affect only speed.
+//! Brings the cells of a batch of keys into the CPU's caches, which affects only speed.
 //!
 //! Finding a key's counts is a chain of cache misses: its index word, its cell, then each chunk.
 //! The chains of different keys are independent, so taking one step for all keys before the next
@@ -17,8 +13,7 @@ use super::{CHAIN_END, CHAIN_MASK, Cells};
 use crate::limits::{PREFETCH_FROM_CELLS, PREFETCH_KEYS};
 
 impl Cells {
-    /// Loads what an epoch group (the cells of one limiter and epoch) holds for the first
-    /// [`PREFETCH_KEYS`] of `keys`.
+    /// Loads what an epoch group holds for the first [`PREFETCH_KEYS`] of `keys`.
     pub(crate) fn prefetch(&self, group: u32, keys: &[Key]) {
         if !self.exceeds_caches() {
             return;

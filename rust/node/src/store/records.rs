@@ -1,11 +1,5 @@
-//! The store's two kinds of record.
-//!
-//! The store holds every count that a member knows, for up to millions of keys, so these records
-//! are as small as possible.
-//!
-//! A cell holds one key's local count in one epoch. The counts of remote origins (runs of other
-//! members) hang off it in a linked list of *chunks*, its *chain*. Both kinds live in pools and
-//! refer to each other by id, which takes half the space of a pointer.
+//! The store's two kinds of record, which are small because there can be millions. They refer to
+//! each other by id, which takes half the space of a pointer.
 
 use gabion_rule::Key;
 
@@ -70,7 +64,7 @@ impl Cell {
     }
 }
 
-/// Two remote origins' counts.
+/// Two remote origins' counts. A cell's chunks form a linked list, its *chain*.
 #[derive(Clone, Copy, Debug)]
 #[repr(C)]
 pub(super) struct Chunk {

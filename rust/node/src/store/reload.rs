@@ -1,12 +1,5 @@
-//! Applies a configuration reload to the store, without moving a cell.
-//!
-//! The store holds the replicated counts, with a cell for each key and epoch. It names a limiter by
-//! its index in the configuration, and a reload can change both those indexes and the store's
-//! capacities.
-//!
-//! Cells refer to their limiter only through their epoch group (the cells of one limiter and
-//! epoch). So a reload drops the epoch groups that no longer apply, and changes the limiter's index
-//! in the others.
+//! Applies a configuration reload to the store. No cell moves, since cells refer to their limiter
+//! only through their epoch group.
 
 use super::usage::Usage;
 use super::{CHAIN_END, Cells};
@@ -66,24 +59,23 @@ impl Cells {
         let share = u64::from(t.max_cells) * share_ppm / 1_000_000;
         self.share = u32::try_from(share).unwrap_or(u32::MAX).max(1);
         self.cells.set_capacity(t.max_cells);
-        // A chunk holds two peers' counts of a cell. Its id must be below the mark that ends a
-        // list.
+        // A chunk's id must be below the mark that ends a chain.
         self.chunks.set_capacity(t.max_chunks.min(CHAIN_END));
         self.origins.set_capacity(t.max_origins);
         self.max_epoch_groups = t.max_epoch_groups;
         // What the cell budget allows beyond the configured limiters is left for retained ones.
         self.spare_groups = Tunables::most_groups(t.max_cells).saturating_sub(t.max_epoch_groups);
         self.sums_left = t.max_origin_sums();
-        // The tunables cover only configured limiters. Retained ones, which are removed rules whose
-        // counts are kept, add their own epoch groups.
+        // The tunables cover only configured limiters. Retained limiters add their own epoch
+        // groups.
         for spec in self.limiters.clone() {
             // `UNLISTED` marks a retained limiter, and also a local one.
             if spec.digest == LimiterSpec::UNLISTED {
                 self.add_groups_for(&spec);
             }
         }
-        // Each epoch group has a digest (a hash of the counts) for each member that has counts on
-        // it. `sums_left` is the room for further digests, so those in use are subtracted.
+        // Each epoch group has a digest for each member that has counts on it. `sums_left` is the
+        // room for further digests, so those in use are subtracted.
         let sums = self.groups.iter().flatten().map(|s| s.origins.len() as u64);
         self.sums_left = self.sums_left.saturating_sub(sums.sum());
     }

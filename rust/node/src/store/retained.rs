@@ -1,11 +1,5 @@
-//! Store capacity for *retained* limiters. spec: ret-2
-//!
-//! A member keeps the counts of a rule that was removed from the configuration, so that the rule is
-//! right at once if it returns. Such a limiter gets spare epoch groups (one holds the cells of one
-//! epoch), and gives them up when a configured limiter needs one.
-//!
-//! A retained limiter has `UNLISTED` in place of the hash of its settings (`digest`), as a local
-//! limiter has.
+//! Store capacity for retained limiters, which get spare epoch groups and give them up when a
+//! configured limiter needs one. spec: ret-2
 
 use super::Cells;
 use crate::api::LimiterSpec;

@@ -1,14 +1,10 @@
 //! Tracks how many records of one pool (cells or chunks) each rule holds, and chooses the *donor*:
 //! the rule that gives up a record when the pool is full.
 //!
-//! The store of replicated counts has two pools of records of a fixed size, which all rules share.
-//! A flood of keys under one rule must not evict the counts of the others, so eviction asks
-//! `donor_for` whose record to take. A rule's `Priority` is higher if it is a *quota*: a limit over
-//! a long period, with limits per customer, or one that is billed.
-//!
-//! Among rules of the same priority the donor is the largest, which shares the pool max-min fairly.
-//! Rules of a higher priority keep their records until together they hold more than 82% of the
-//! pool, its *rated load*.
+//! Among rules of the same priority the donor is the largest, which shares the pool max-min fairly,
+//! so that a flood of keys under one rule does not evict the counts of the others. Rules of a
+//! higher priority keep their records until together they hold more than 82% of the pool, its
+//! *rated load*.
 //!
 //! Rules are ranked by their count rounded down to five significant bits. The ranking therefore
 //! changes rarely, and two rules of nearly equal size do not take records from each other in turn.

@@ -1,16 +1,11 @@
 //! Ends the waits of parked requests whose owners have not ruled in time.
 //!
-//! Under an exact limit, a request is parked while its member asks each key's owner. The request
-//! has a *claim* on each counter. An owner can be slow or dead, so every wait has a deadline, which
-//! `Asker::expire` enforces. The owner reports a limit as *full* if only grants to other requests
-//! are in the way.
-//!
 //! A request usually waits for the timeout's minimum plus four round trips for each counter, up to
 //! the maximum. The round trip is the longest smoothed one to a peer. With the default of 50 to 500
 //! ms and a round trip of 5 ms, a request with two counters waits up to 90 ms. Then:
 //!
 //! - If the owner has reported the limit as full, the request is denied, with a wait of 1 s.
-//! - Otherwise that counter is decided from local counts, which is a *lapse*.
+//! - Otherwise that counter is decided from local counts (a lapse).
 //!
 //! A lapse can admit too much, so it is put off to 1.75 times the wait, up to the maximum, in two
 //! cases. One is while the members' views of the owners are changing, since an answer is likely to
@@ -19,8 +14,7 @@
 //! *witnesses* here, since they stand in for the silent owner. A request for a slot can wait up to
 //! the maximum instead.
 //!
-//! A member's *view* is the set of members that it takes for owners. The adapter, which received
-//! the request, runs apart from this code. If it gets no answer at all, it lapses by itself after
+//! The adapter runs apart from this code. If it gets no answer at all, it lapses by itself after
 //! twice the usual wait.
 // defines: exa-9
 

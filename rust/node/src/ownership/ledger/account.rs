@@ -1,28 +1,21 @@
 //! One counter's grants at its owner, and the asks that wait for a grant.
 //!
-//! Under an exact limit, one member *owns* each key. Other members send it an *ask* for the hits of
-//! each request, and an ask that is accepted becomes a *grant*, which holds those hits until its
-//! member releases it. The ledger keeps an `Account` for each counter with asks or grants, and
-//! calls `answer` when something has changed.
-//!
 //! An ask fits if its hits, the hits of all open grants, and (for a slot) the slots in use are
 //! within what the charged hits have left. With a limit of 10, 6 hits charged and 3 granted, an ask
-//! for 1 is granted, and an ask for 5 is denied. An ask for 2 is told that the limit is *full*, and
+//! for 1 is granted, and an ask for 5 is denied. An ask for 2 is told that the limit is full, and
 //! waits, because a grant may come back unused. spec: exa-7
 //!
-//! Ordinary asks are answered in order of arrival. Asks from queues are in a [`Schedule`], which
-//! serves *tenants* (groups of requests, such as one customer's) in turn. Those for quota are kept
-//! until they fit instead of being denied. A *reservation* is a grant for an estimated cost, and
-//! what a tenant's reservations cost beyond their estimates is its *debt*. spec: que-10
+//! Ordinary asks are answered in order of arrival, and asks from queues in the order of a
+//! [`Schedule`]. Queued asks for quota are kept until they fit instead of being denied.
+//! spec: que-10
 //!
 //! # Confirming slots
 //!
-//! A peer's gauge (the weight of its slots in use) may be out of date, so it never denies a request
-//! by itself. If the member's own slots leave room and the gauges do not, the request waits, and
-//! each holder is asked for its gauge. Only weights that were confirmed after the request arrived
-//! count against it. If they leave no room, the request waits for a release until its timeout, and
-//! is then denied with a wait of 1 s. If a holder does not answer within the timeout's maximum, the
-//! request is admitted.
+//! A peer's gauge may be out of date, so it never denies a request by itself. If the member's own
+//! slots leave room and the gauges do not, the request waits, and each holder is asked for its
+//! gauge. Only weights that were confirmed after the request arrived count against it. If they
+//! leave no room, the request waits for a release until its timeout, and is then denied with a wait
+//! of 1 s. If a holder does not answer within the timeout's maximum, the request is admitted.
 //!
 //! The member's own slots need no confirmation, and deny at once as with nginx's `limit_conn`. In
 //! gabiond they make the request wait too, since Envoy releases them only after the response.
@@ -210,7 +203,7 @@ impl Account {
     pub(super) fn add(&mut self, ask: AskId, mut record: Record) {
         let (_, id) = ask;
         let Claim { limit, hits, .. } = record.claim;
-        // The id of an ask from a queue has a *tag* with its tenant. Earlier releases send none, so
+        // The id of an ask from a queue has a tag with its tenant. Earlier releases send none, so
         // an untagged ask for a slot joins any schedule, and does not overtake it.
         let joins_waiters = record.claim.hold.is_for_slot() && self.schedules.contains_key(&limit);
         match Tag::of(id).or(joins_waiters.then(Tag::default)) {
@@ -506,7 +499,7 @@ impl Account {
     /// the head of the schedule is granted.
     ///
     /// The turn pays any debt of its tenant. A reservation that had to wait makes its tenant the
-    /// *rival* of the others, whose debts then make them wait too (see `debt_wait_ns`).
+    /// rival of the others, whose debts then make them wait too (see `debt_wait_ns`).
     fn end_turn(&mut self, ask: AskId, record: &Record, now_ns: u64) {
         let Claim { limit, hold, .. } = record.claim;
         let (Some(entry), Some(schedule)) = (record.entry, self.schedules.get_mut(&limit)) else {

@@ -1,13 +1,12 @@
 //! Remembers what tenants' reservations have cost beyond their estimates, while they have no ask.
 //!
-//! The member that owns a key gets an *ask* for each queued request, and orders those in a
-//! *schedule*. Without this module, a tenant that sends one request at a time and underestimates
-//! each would be forgiven the difference every time.
+//! Otherwise a tenant that sends one request at a time and underestimates each would be forgiven
+//! the difference every time.
 //!
 //! A queue with `fair_by` serves tenants in turn by cost, but a reservation's real cost is known
-//! only after the response. The difference is the tenant's *balance*, which moves its next turn. A
+//! only after the response. The difference is the tenant's balance, which moves its next turn. A
 //! schedule forgets its balances when its last ask has been served, so they are handed over to this
-//! module. A credit is dropped then: it lasts only while some ask waits. A *debt* lasts until its
+//! module. A credit is dropped then: it lasts only while some ask waits. A debt lasts until its
 //! tenant's next turn, and the owner keeps the debts of up to 256 keys without asks and grants.
 //!
 //! Under a token bucket, a debt can also make an ask wait while no other does. That happens if the

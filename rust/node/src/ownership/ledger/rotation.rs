@@ -1,13 +1,8 @@
 //! Serves parties in turn, by cost. This is self-clocked fair queueing.
 //!
-//! The member that grants a key's quota uses this to share it fairly among queued requests: once
-//! among the tenants, and once among the cluster members at which each tenant's requests wait. The
-//! *clock* is virtual, and counts cost and not time. The caller reads `first`, calls `serve` when
-//! it grants that party's request, and calls `set` whenever a party's next request changes.
-//!
-//! A party's next request is due when the clock has advanced by its cost, and serving it moves the
-//! clock there. So a party whose requests cost 3 is served once while a party whose requests cost 1
-//! is served three times. A party that has nothing waiting saves up nothing.
+//! A party's next request is due when a virtual clock has advanced by its cost, and serving it
+//! moves the clock there. So a party whose requests cost 3 is served once while a party whose
+//! requests cost 1 is served three times. A party that has nothing waiting saves up nothing.
 //!
 //! A cost may be an estimate. If a turn of 10 really costs 4, the party's next turn is due 6
 //! sooner. That difference is the party's *balance*: a debt if it is positive, and a credit
@@ -36,7 +31,8 @@ impl Party {
     }
 }
 
-/// The parties that have a request waiting. A party is a tenant, or one of a tenant's members.
+/// The parties that have a request waiting. A party is a tenant, or one of the members at which a
+/// tenant's requests wait.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Rotation<K> {
     parties: BTreeMap<K, Party>,

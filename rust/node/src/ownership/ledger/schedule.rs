@@ -1,22 +1,17 @@
 //! The order in which an owner serves the asks from queues, for one key and limit.
 //!
-//! The schedule only orders the asks: the counter's account takes `first`, and grants it when it
-//! fits.
-//!
-//! A request's *tenant* is 26 bits of the keyed hash of its value of `fair_by`. Requests without a
+//! A request's tenant is 26 bits of the keyed hash of its value of `fair_by`. Requests without a
 //! value, and all under a rule without `fair_by`, have tenant 0. The owner serves the tenants in
-//! turn, each tenant's members in turn, and each *lane* (the asks of one tenant at one member) in
-//! order. A tenant thus gains nothing by sending more requests, or by sending them to more members.
+//! turn, each tenant's members in turn, and each [`Lane`] in order. A tenant thus gains nothing by
+//! sending more requests, or by sending them to more members.
 //!
-//! Turns go by cost (see [`Rotation`]). A party's next ask is due when the owner's clock has
-//! advanced by its hits, and a grant moves the clock there. Of parties that are due together, the
-//! first to have joined or had its turn goes first. An ask that does not fit holds up the rest, so
-//! small costs cannot starve a large one. A party without asks saves up nothing, but a tenant whose
-//! last ask leaves unserved is credited with its wait.
+//! Turns go by cost (see [`Rotation`]). Of parties that are due together, the first to have joined
+//! or had its turn goes first. An ask that does not fit holds up the rest, so small costs cannot
+//! starve a large one. A party without asks saves up nothing, but a tenant whose last ask leaves
+//! unserved is credited with its wait.
 //!
-//! A *reservation*, whose real cost is known only after the response, counts its estimate. If it is
-//! charged another cost, its tenant's next turns move by the difference. The owner remembers that
-//! for up to 1,024 tenants without asks.
+//! A reservation counts its estimate. If it is charged another cost, its tenant's next turns move
+//! by the difference. The owner remembers that for up to 1,024 tenants without asks.
 // spec: que-12
 
 use std::collections::{BTreeMap, VecDeque};
@@ -84,8 +79,7 @@ impl Schedule {
         Some((member, *id))
     }
 
-    /// The tenant whose turn it is, if it has a *debt*: hits that its earlier turns have cost
-    /// beyond their estimates.
+    /// The tenant whose turn it is, if it has a debt.
     pub(super) fn first_debt(&self) -> Option<(Tenant, u64)> {
         self.tenants.first_debt()
     }

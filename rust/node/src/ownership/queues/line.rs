@@ -1,19 +1,8 @@
 //! The requests that wait at this member for one key and limit. spec: que-2, que-4
 //!
-//! Such a request is a *waiter*, and is identified by its *ticket*. It is served once the key's
-//! owner has answered its ask.
-//!
-//! A line has a *lane* for each tenant (the requests with one value of `fair_by`), in order of
-//! arrival. The line sends nothing itself, but answers two questions:
-//!
-//! - Which waiters should ask the key's owner? The oldest of each lane, its *front*, whose length
-//!   the caller gives and which may be the whole lane. [`Line::next_move`] returns the changes that
-//!   get there, one at a time.
-//! - Which waiter must leave a full queue? The newest of the longest lane, so that a tenant with
-//!   many requests does not crowd out a tenant with few.
-//!
-//! A waiter that arrives beyond the queue's size is *tentative* at first, because it may get a slot
-//! at once. It displaces another only if it still waits after a grace period.
+//! A line has a [`Lane`] for each tenant, in order of arrival. It chooses which waiters ask the
+//! owner, and which waiter leaves a full queue: the newest of the longest lane, so that a tenant
+//! with many requests does not crowd out a tenant with few.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,23 +95,23 @@ impl Lane {
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Line {
     lanes: BTreeMap<Tenant, Lane>,
-    /// The lanes by their length, and then by their newest waiter. Waiters that were *recalled*, to
-    /// have their rules selected again after a reload, return in any order, so the last to join
-    /// need not be the newest.
+    /// The lanes by their length, and then by their newest waiter. Waiters that were recalled
+    /// return in any order, so the last to join need not be the newest.
     lengths: BTreeSet<(usize, Arrival, Tenant)>,
     len: usize,
     /// The lanes whose front may have changed, by their oldest waiter. After a recall they thus ask
     /// in their old order.
     unbalanced: BTreeSet<(Arrival, Tenant)>,
-    /// The waiters that came beyond the size, and do not count towards it yet.
+    /// The waiters that came beyond the size, and do not count towards it yet, because they may get
+    /// a slot at once. They displace another only if they still wait after a grace period.
     tentative: BTreeSet<Position>,
     /// How many may wait.
     pub(super) size: usize,
-    /// Whether the key is known to be full (*contended*), so that the requests wait for their turn,
-    /// and not only for the owner's answer.
+    /// Whether the key is known to be full, so that the requests wait for their turn, and not only
+    /// for the owner's answer.
     pub(super) is_contended: bool,
-    /// While the line is contended, it holds this *mark*: a flag on the key that makes new requests
-    /// ask the owner, and so keeps them from overtaking. `None` if they ask anyway.
+    /// While the line is contended, it holds this mark. `None` if new requests ask the owner
+    /// anyway.
     pub(super) mark: Option<MarkId>,
     /// Whether only a few waiters of each lane ask while the line is contended, rather than all.
     /// That is so for slots, and for quota after a pause.

@@ -5,13 +5,6 @@
 //! take the slot that a waiter is about to get. A member with waiters therefore sets a *mark* on
 //! the key, which travels to its peers like a slot in use. While a key has a mark, new requests at
 //! every member ask the key's owner, which serves them in turn.
-//!
-//! Three things can hold a mark: a queue whose key the owner has reported as full, a waiter that
-//! keeps its grant (its *turn*) while it waits in another queue, and a *recall*. This module counts
-//! those holders, and records a change only for the first to come and the last to go.
-//!
-//! A recall follows a reload, a flag change, a reset or a ban. All waiters then leave their queues
-//! to have their rules selected again, and come back with their first arrival time.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +24,8 @@ pub(in crate::ownership) struct Mark {
 /// The id of a mark, and whether peers are told.
 pub(super) type MarkId = (u64, bool);
 
-/// A mark is set for as long as anything holds it.
+/// A mark is set for as long as anything holds it: a contended line, a waiter that keeps its turn
+/// while it waits in another queue, or a recall.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::ownership) struct Marks {
     holders: BTreeMap<MarkId, usize>,
@@ -59,8 +53,8 @@ impl Marks {
         }
     }
 
-    /// Holds the mark of a turn that is kept, or a new request would take its slot. A `Need` is a
-    /// waiter's place in one queue, and holds its mark at most once.
+    /// Holds the mark of a turn that is kept, or a new request would take its slot. A need holds
+    /// its mark at most once.
     pub(super) fn hold_turn(&mut self, need: &mut Need) {
         if !need.holds_mark
             && let Some(mark) = need.mark()

@@ -5,9 +5,8 @@
 //! arrival time.
 //!
 //! The waiters come back in any order. So no line asks the key's owner for a grant until all are
-//! back, or the longest wait for an owner (500 ms by default) has passed. Meanwhile the *marks*
-//! stay: flags on the keys that make new requests queue too, and so keep them from taking the
-//! waiters' slots.
+//! back, or the longest wait for an owner (500 ms by default) has passed. Meanwhile the marks stay,
+//! so that new requests do not take the waiters' slots.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +35,7 @@ pub(super) struct Recall {
 
 impl Queuer<'_, '_> {
     /// Returns every waiter to its adapter, oldest first. The ruling `Unasked` on all its claims
-    /// (the counters that it needs) tells the adapter to select its rules again.
+    /// tells the adapter to select its rules again.
     pub(in crate::ownership) fn recall(&mut self) {
         if let Some(recall) = &mut self.queues.recall {
             recall.is_outdated = true;

@@ -1,22 +1,16 @@
-//! Handles the owners' replies to the asks of waiters.
-//!
-//! A line has a *lane* for each tenant, whose oldest waiters are its *front*.
-//!
-//! A waiter for a slot gets a grant, which is its turn, or the report that the key is full, which
-//! makes its line *contended*: its waiters now wait for their turn, and can time out. spec: que-2
+//! Handles the owners' replies to the asks of waiters. spec: que-2
 //!
 //! # Waiting for quota
 //!
-//! A window or a token bucket with a queue is *exact*, which means that the owner grants every
-//! request. It excludes the options `delay`, `overdraft`, `strict` and nginx's `local`. Each
-//! request joins its line, and every waiter asks. The owner keeps an ask that does not fit, replies
-//! with an estimate of its wait, and grants it when it fits. A cost above the limit, a ban and a
-//! limit of 0 are denied at once, since waiting would not help.
+//! A window or a token bucket with a queue is exact. It excludes the options `delay`, `overdraft`,
+//! `strict` and nginx's `local`. Each request joins its line, and every waiter asks. The owner
+//! keeps an ask that does not fit, replies with an estimate of its wait, and grants it when it
+//! fits. A cost above the limit, a ban and a limit of 0 are denied at once, since waiting would not
+//! help.
 //!
 //! A member uses a grant only once its own counter agrees, so that a clock which is behind charges
 //! no window that is used up. If the decision lacks the quota all the same, the request rejoins,
-//! and its line asks nothing for the minimum of the *exact timeout*, the range of time for which a
-//! request waits for an owner (50 to 500 ms by default).
+//! and its line asks nothing for the minimum of the exact timeout (50 to 500 ms by default).
 // defines: que-10
 
 use gabion_admit::exact::Ruling;

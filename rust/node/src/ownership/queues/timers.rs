@@ -1,18 +1,4 @@
-//! The timers of the requests that wait in queues. spec: que-2, que-4, que-9
-//!
-//! A waiter stands in the line of its key until the key's owner gives it its turn. A line is
-//! *contended* once the owner has said that its waiters must wait. `Queuer::expire` runs whenever
-//! the protocol advances.
-//!
-//! Each waiter has one timer, set to the earliest of three times:
-//!
-//! - `grace_ns`: the waiter arrived beyond its queue's size, and must now fit or displace another.
-//! - `turn_ns`: the waiter goes on without a further reply. Either the owner has not answered, and
-//!   the claim is decided from local counts (a *lapse*), or a grant came early and can now be used.
-//! - Its deadline: the queue's timeout, its caller's deadline, or the member's stop.
-//!
-//! Two other things have timers: a line that has paused its asks, and a *recall*, during which the
-//! waiters are away to have their rules selected again.
+//! The timers of waiters, of paused lines and of a recall. spec: que-2, que-4, que-9
 
 use gabion_admit::exact::{Ending, Lapse};
 use gabion_admit::queue::Exit;
@@ -21,7 +7,8 @@ use super::waiter::{NEVER, Turn};
 use super::{Queuer, Queues};
 
 impl Queues {
-    /// Sets a waiter's timer after any change to it or to its line's state.
+    /// Sets a waiter's one timer to the earliest of its times, after any change to the waiter or to
+    /// its line's state.
     pub(super) fn rearm(&mut self, ticket: u64) {
         let Some(waiter) = self.waiters.get_mut(&ticket) else {
             return;

@@ -1,9 +1,8 @@
-//! A *waiter*: one request on its way through the queues of its rules.
+//! One request on its way through the queues of its rules.
 //!
-//! The request has a [`Need`] for each of its claims. It waits in the line of one need at a time,
-//! until the key's owner gives it its turn there. All members go through the needs in the same
-//! order, and a waiter keeps only some of its turns while it waits for the next, so no two requests
-//! wait for each other. spec: que-5
+//! It waits in the line of one [`Need`] at a time, until the key's owner gives it its turn there.
+//! All members go through the needs in the same order, and a waiter keeps only some of its turns
+//! while it waits for the next, so no two requests wait for each other. spec: que-5
 
 use gabion_admit::Reading;
 use gabion_admit::exact::{Claim, Counter, Hold, Lapse, Ruling};
@@ -16,8 +15,7 @@ use crate::limits::SECOND;
 
 pub(super) const NEVER: u64 = u64::MAX;
 
-/// A counter and a limit. Tiers (clients with different limits under one rule) that share a counter
-/// have a line each, so none blocks another.
+/// A counter and a limit. Tiers that share a counter have a line each, so none blocks another.
 pub(super) type LineId = (Counter, u32);
 
 /// Why a claim waits no longer.
@@ -33,8 +31,7 @@ pub(super) enum Turn {
 #[derive(Clone, Copy, Debug, Hash)]
 pub(super) struct Need {
     pub(super) claim: Claim,
-    /// Its queue and tenant (the group of requests that shares a turn); `None` if the claim's rule
-    /// has no queue.
+    /// Its queue and tenant; `None` if the claim's rule has no queue.
     pub(super) place: Option<Place>,
     /// `None` until the claim has had its turn, and again if the waiter gives that turn up.
     pub(super) turn: Option<Turn>,
@@ -49,8 +46,7 @@ impl Need {
         self.claim.hold.is_for_slot()
     }
 
-    /// The *mark* for this key: a flag that makes new requests ask the owner, so that they do not
-    /// overtake waiters. `None` without a queue, and under an exact rule, whose requests ask
+    /// The mark for this key. `None` without a queue, and under an exact rule, whose requests ask
     /// anyway. Peers are not told of the mark of a claim that this member judges itself
     /// (`Hold::Confirm`).
     pub(super) fn mark(&self) -> Option<MarkId> {
@@ -67,9 +63,8 @@ impl Need {
 
     /// The ruling that its turn amounts to; `None` if it has had none.
     ///
-    /// A ruling also tells the adapter (the proxy module or server that has the request) whether
-    /// the request has waited: a grant with nothing remaining means that it has. A grant without a
-    /// wait therefore reports at least 1 remaining.
+    /// A ruling also tells the adapter whether the request has waited: a grant with nothing
+    /// remaining means that it has. A grant without a wait therefore reports at least 1 remaining.
     pub(super) fn ruling(&self) -> Option<Ruling> {
         Some(match self.turn? {
             Turn::Granted(_) if self.has_waited => Exit::Served.ruling(&self.claim, SECOND),
@@ -98,8 +93,8 @@ pub(super) struct Waiter {
     pub(super) has_lacked_quota: bool,
     /// When its caller needs a ruling.
     pub(super) until_ns: u64,
-    /// When it takes its turn without a further reply. It is then decided from local counts (a
-    /// *lapse*), or uses a grant that came before this member's own counter had room.
+    /// When it takes its turn without a further reply. It then lapses, or uses a grant that came
+    /// before this member's own counter had room.
     pub(super) turn_ns: u64,
     /// The counter's state according to the owner, if the waiter has such an early grant.
     pub(super) early_grant: Option<Reading>,
