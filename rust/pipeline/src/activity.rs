@@ -1,8 +1,5 @@
-//! Statistics that show whether a rule is in use.
-//!
-//! A rule that never matches limits nothing, for example because requests lack an attribute of its
-//! key. Each rule therefore records the time of its last match, and counts the requests that lacked
-//! its key. Adapters and the console warn from these.
+//! Statistics that show whether a rule is in use. Adapters and the console warn from these, since a
+//! rule that never matches limits nothing, as when requests lack an attribute of its key.
 
 use std::sync::atomic::Ordering::Relaxed;
 

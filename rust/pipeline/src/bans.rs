@@ -1,15 +1,9 @@
 //! The steps that bans add to a decision.
 //!
-//! A decision works on a `Batch`, which has one `Check` for each rule that applies to a request.
-//! Bans are kept apart from the counters, in the member's `DeniedKeys`, and gossip replicates them.
-//! A check's `standing` says whether something overrides its counter, and is `Closed` under a limit
-//! of 0. A *passive* check (a refund, or a charge after the response) cannot deny, so bans ignore
-//! it.
-//!
 //! A rule with `ban` shuts a key out for a while once its limit has denied it often enough:
 //!
 //! 1. Before anything is charged, `find_bans` looks up each key. A banned key denies the request,
-//!    which then charges only overdrafts (checks that record their hits even on a denial).
+//!    which then charges only overdrafts.
 //! 2. After the charge, `strike` counts each denial by a rule's own limit as a *strike*. Members
 //!    share their strikes, and `ban_after` of them start a ban. spec: ban-3, ban-4
 //! 3. `Banned::apply` rewrites the verdicts of banned keys. The wait is the rest of the ban, or the
@@ -177,8 +171,8 @@ impl Batch {
     /// `banned`. A denial on this member's share of a `strict` limit, or by another rule, is no
     /// strike.
     ///
-    /// Under `pace: exact` one member, the key's *owner*, rules on each request. The verdicts here
-    /// are still this member's own; the owners' `rulings` replace them afterwards.
+    /// The verdicts here are still this member's own; the owners' `rulings` replace them
+    /// afterwards.
     pub(super) fn strike(
         &mut self,
         store: &impl Store,

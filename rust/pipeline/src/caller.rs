@@ -1,13 +1,9 @@
 //! Works out from a sampled request whether a ban of a network would hit the right callers.
 //!
-//! A ban goes by one address of each request, its *client*. If the adapter takes that from the
-//! wrong place, a ban misses its target. If the client is really a proxy or a CDN, a ban shuts out
-//! everyone behind it. So a member samples requests, and compares the client with the addresses
-//! (*hops*) in headers such as `X-Forwarded-For`. The admin API uses the result to warn, or to ask
-//! for a confirmation. spec: ban-21
-//!
-//! For example, a request from 198.51.100.7 with `X-Forwarded-For: 203.0.113.5` has the client
-//! 198.51.100.7, and that is a proxy: it forwards only another address, which bans ignore.
+//! If the adapter takes the client's address from the wrong place, a ban misses its target. If the
+//! client is really a proxy or a CDN, a ban shuts out everyone behind it. So the client is compared
+//! with the hops in forwarded headers, and the admin API warns or asks for a confirmation.
+//! spec: ban-21
 
 use std::net::IpAddr;
 

@@ -1,22 +1,4 @@
-//! Charges the checks of a request, across any number of tables.
-//!
-//! This is the step after selection, which has filled a `Batch` with one `Check` for each rule that
-//! applies. Each check becomes a `Charge`, which asks a counter table for hits and receives its
-//! verdict.
-//!
-//! Usually one table call decides all checks. Checks in several zones, or more than one call takes,
-//! are first all read and then charged call by call. Either way a denied request charges only its
-//! overdrafts (checks that record their hits regardless). The exception is a race: if a counter
-//! fills up after it was read, the counters that were already charged can keep the request's hits.
-//!
-//! `decide_slowly` also takes the checks that the table cannot decide alone. Those have a ban, a
-//! *ruling* from the member that owns an exact key, or are *metered*: they involve concurrency
-//! slots, reserved estimates, refunds or very large limits. The modules `scaled` and `metered` turn
-//! them into plain charges, and then call back into `peek` and `in_two_passes` here.
-//!
-//! A check is *passive* if it cannot deny: it is a refund, or is charged after the response. To
-//! *peek* is to get a verdict without recording hits. A check that *fails open* is admitted without
-//! being counted.
+//! Charges the checks of a request, across any number of tables. Usually that is one table call.
 
 use std::collections::BTreeMap;
 
@@ -146,7 +128,8 @@ impl Batch {
         summary
     }
 
-    /// Decides a request that one table call cannot, and consumes the owners' rulings.
+    /// Decides a request that one table call cannot, as with a ban or a metered check, and consumes
+    /// the owners' rulings.
     #[cold]
     fn decide_slowly(&mut self, store: &impl Store, now_ns: u64) -> bool {
         let rulings = std::mem::take(&mut self.rulings);
@@ -164,8 +147,8 @@ impl Batch {
             let action = Action::Decide { refused, slots };
             scaled::run(store, checks, charges, action, now_ns)
         });
-        // Strikes (denials that count towards a ban) go by the local verdicts, so they come before
-        // the owners' verdicts replace those. Bans are applied last, since they override both.
+        // Strikes go by the local verdicts, so they come before the owners' verdicts replace those.
+        // Bans are applied last, since they override both.
         self.strike(store, &rulings, &mut banned, now_ns);
         overrule(&rulings, &self.checks, &mut self.charges, denied);
         banned.apply(&mut self.charges, now_ns);

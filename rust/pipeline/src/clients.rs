@@ -1,21 +1,9 @@
-//! Finds a request's client address among its entries, and whether an operator has banned or
-//! exempted its network.
+//! Finds a request's client address, and whether an operator has banned or exempted its network.
 //!
-//! A request's *entries* are the names and values of its descriptors, which are the lists that
-//! rules match. While any network has a manual ban or exemption, an adapter calls `Client::among`
-//! to look the request up in `DeniedKeys`, where those are stored. The decision then denies or
-//! spares the request's checks.
-//!
-//! The client comes from the first of these sources that gives an address:
-//!
-//! 1. the policy's first `client_address` attribute,
-//! 2. the entry `remote_address`,
-//! 3. the entry `peer`,
-//! 4. any entry but `host` that holds an address. Such a client is only *presumed*, since the
-//!    caller may have chosen the value.
-//!
-//! Without a `client_address`, a rule may count by a forwarded header such as `X-Forwarded-For`.
-//! For that rule, the addresses in its own key are looked up too. spec: ban-18
+//! The client comes from the first of these sources that gives an address: the policy's first
+//! `client_address` attribute, the entry `remote_address`, the entry `peer`, or any entry but
+//! `host`. Without a `client_address`, the forwarded addresses in a rule's own key are looked up
+//! too. spec: ban-18
 
 use std::net::IpAddr;
 

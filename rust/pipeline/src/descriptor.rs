@@ -3,14 +3,6 @@
 //! A request is one or more sets of attributes. In gabiond each [`Descriptor`] is one set, and the
 //! first of any duplicate keys wins. In nginx a request is one set, which is bound to variables
 //! instead. An empty attribute counts as absent.
-//!
-//! This module adapts a descriptor to the matching code of `gabion-rule`, for the selection of
-//! rules and for later steps that need the request's values, such as logs and queues.
-//!
-//! Rules read a descriptor in one of two ways. A rule that matches whole descriptors sees the
-//! [entries](Descriptor::entries) as they are. A `match: request` rule looks up
-//! [attributes](Descriptor::with_attributes) by name, including those that the policy derives. The
-//! other methods use whichever way their rule has.
 // defines: pol-1
 
 use gabion_rule::attributes::{Found, Resolver, Source};
@@ -81,9 +73,8 @@ impl<'e> Descriptor<'e> {
     }
 
     /// The same, where `is_counted` says that the values decide what a real request is charged,
-    /// rather than an explanation. A lookup list (such as customers and their plans) that is
-    /// missing or stale then records that a request has depended on it, so that a usage export can
-    /// say that it may lack hits. spec: use-14
+    /// rather than an explanation. A list that is missing or stale then records that a request has
+    /// depended on it, so that a usage export can say that it may lack hits. spec: use-14
     #[inline(never)]
     pub fn with_attributes_of<T>(
         self,
@@ -127,8 +118,7 @@ impl<'e> Descriptor<'e> {
         }
     }
 
-    /// The request's *tenant* in the queue of `rule`: a hash of its value of `fair_by`. A queue
-    /// serves its tenants in turn.
+    /// The request's tenant in the queue of `rule`.
     pub fn tenant(self, rules: &impl Rules, rule: RuleIdx) -> Tenant {
         let table = rules.table();
         if table.rule(rule).map(|rule| rule.matching) != Some(Matching::Request) {

@@ -1,31 +1,8 @@
 //! The steps that `pace: exact` and the slots of peers add to a decision.
 //!
-//! A `Batch` has one `Check` for each rule that applies to a request. Local counts can deny the
-//! request, but cannot always admit it. Under an exact rule, one member (the key's *owner*) grants
-//! the quota to all others. Under a concurrency rule, each request in flight holds a *slot*, and a
-//! *reservation* is a slot that weighs the request's estimated cost. The slots that peers last
-//! reported may have been freed since, so they deny only once the peers have confirmed them.
-//! spec: exa-7, slt-6
-//!
-//! 1. [`Batch::claims`] lists what must be asked, as one [`Claim`] per counter. The adapter parks
-//!    the request until each has a [`Ruling`].
-//! 2. [`Batch::apply`] attaches the rulings to their checks. The decision then charges the local
-//!    table, and `overrule` puts the owners' verdicts in place of the local ones.
-//! 3. [`ending`] tells whether each grant was used, so that its owner can be told.
-//!
-//! [`crate::lifecycle`] takes these steps in order. A check that is *seated* has already got its
-//! slot through a queue, and a check that is *queued* waits for quota instead of being denied.
-//!
-//! A claim's `Hold` says how long its grant keeps the hits from other requests:
-//!
-//! - `Decision`: until the request is decided, or `Slot`: until it has taken its slot.
-//! - `Response`: until this member sees the response, or `Report`: until a caller reports the
-//!   response to any member.
-//! - `Confirm` asks no owner. This member judges the claim, once its peers have confirmed which
-//!   slots they hold.
-//!
-//! A *preview* finds the verdicts without charging. A `Sight` says whose slots it counts: none,
-//! this member's own, or those of all members.
+//! Local counts can deny a request, but cannot always admit it: an exact key's owner grants its
+//! quota. The slots that peers last reported may have been freed since, so they deny only once the
+//! peers have confirmed them. spec: exa-7, slt-6
 
 use std::collections::BTreeMap;
 

@@ -1,15 +1,4 @@
-//! Interprets the verdicts of a decision.
-//!
-//! A check's *charge* holds the counter table's verdict on it. A [`Finding`] pairs the two, and
-//! says what the verdict counts as in headers and statistics. A request can meet several rules, but
-//! its response describes only one. A [`Summary`] picks that finding: the *tightest*, which
-//! constrains the client most.
-//!
-//! Adapters get both types from a decision or a preview. A check that *fails open* was admitted
-//! without being counted, for example because the table was full.
-//!
-//! A check's `standing` says whether something overrides its counter: a limit of 0 (`Closed`), or
-//! an operator's ban or exemption. A *dry run* is counted, but only reports its denials.
+//! Interprets the verdicts of a decision, and picks the finding that the response describes.
 
 use std::cmp::Reverse;
 
@@ -89,14 +78,11 @@ impl<'b> Finding<'b> {
     /// it.
     ///
     /// That is [`Finding::recorded_hits`], or the weight of what the check holds while its request
-    /// runs: a concurrency slot, or the reservation of an estimated cost. A new ban weighs one hit,
-    /// so that peers learn of it soon.
+    /// runs. A new ban weighs one hit, so that peers learn of it soon.
     #[inline]
     pub fn weight(self, denied: bool) -> u32 {
         if !denied && self.check.holds() {
-            // In a token bucket with *tiers* (rates that differ by key or plan), one counter serves
-            // all rates. It therefore counts parts of the burst, of which this request's hits take
-            // `scale` each. This converts back to hits. `scale` is 0 in any other rule.
+            // A token bucket with tiers weighs in parts, which this converts back to hits.
             self.check.weight() / self.check.scale.max(1)
         } else if denied && self.check.ban == BanState::Began {
             1

@@ -1,24 +1,18 @@
 //! Lets the driver sleep while its member has no requests.
 //!
-//! Requests count their hits in a table, and the driver normally polls that table every few
-//! milliseconds to send new hits to its peers. A *rest* is a longer sleep without those polls. The
-//! next request ends the rest by waking the driver, after its decision. In nginx that goes through
-//! a pipe which all workers inherit. Resting is cheaper than polling while requests are rarer than
-//! polls, and their hits are sent sooner. But a wake-up costs the request a system call.
+//! A *rest* is a sleep without the driver's usual polls of the table. The next request ends the
+//! rest by waking the driver, after its decision. In nginx that goes through a pipe which all
+//! workers inherit. Resting is cheaper than polling while requests are rarer than polls, and their
+//! hits are sent sooner. But a wake-up costs the request a system call.
 //!
 //! So the driver rests only while requests come less often than every 15 ms on average, and it can
 //! save up three wake-ups. It does not rest while a count that peers need urgently is unsent. A
 //! resting driver still polls 250 ms after the last request and then every second, or every 50 ms
 //! with exact rules or concurrency slots. It also polls when a datagram arrives or a timer is due.
 //!
-//! A `Sleep` is the driver's ordinary schedule: the time of its next poll, the time until which it
-//! sleeps, and whether a request can wake it.
-//!
 //! A member reports a bound on over-admission, which grows when its driver stalls. A rest does not
 //! count as a stall, since no hits wait during it. Any time from the request that ends it to the
 //! driver's next poll does.
-//!
-//! The adapter notes each request in an [`Idle`], and the driver plans its rests with a [`Rest`].
 // defines: pmp-18
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst, fence};

@@ -1,9 +1,9 @@
 //! Keeps the requests in flight that callers in other processes will end.
 //!
 //! gabiond answers a proxy's call, and does not see the request's response. Yet an admitted request
-//! can hold concurrency *slots*, and *reservations* of an estimated cost, until it ends. gabiond
-//! keeps those under a *lease*, and returns its id to the caller. The id is that of the member (the
-//! lease's *issuer*) and 64 random bits. A lease ends in one of three ways:
+//! can hold slots and reservations until it ends. gabiond keeps those under a *lease*, and returns
+//! its id to the caller. The id is that of the member (the lease's *issuer*) and 64 random bits. A
+//! lease ends in one of three ways:
 //!
 //! - The caller sends a *release*. That ends the lease once, however often it is repeated.
 //! - The caller cancels the call that the lease came from, so it never learns the id. The lease
@@ -16,14 +16,7 @@
 //!   can correct what it has paid.
 //!
 //! A member has at most 1,048,576 leases, and further requests hold nothing. Beyond 131,072 records
-//! it drops the oldest. [`LeaseBook`] is the bounded collection.
-//!
-//! The other items serve a lease that moves to a peer because its member stops. The lease travels
-//! as a `Transfer`, which has one `Part` (a rule's counter, a key and hits) for each slot or
-//! reservation.
-//!
-//! A `Lifecycle` is the state of one request: what it holds, and what it has yet to be charged. A
-//! `Host` gives it the member's present rules and counters.
+//! it drops the oldest.
 // defines: slt-9
 
 use std::cell::RefCell;

@@ -1,25 +1,14 @@
-//! The decision pipeline that every adapter (nginx, Envoy, gabiond and the library) runs.
+//! The decision pipeline that every adapter runs.
 //!
-//! 1. [`Batch::select`] finds the rules that apply to a request and makes a [`Check`] for each.
-//! 2. [`Batch::decide`] charges the checks if all have quota, and reports a [`Finding`] for each.
-//! 3. Its [`Summary`] names the findings that the response describes.
+//! [`Batch::select`] makes a [`Check`] for each rule that applies, and [`Batch::decide`] charges
+//! the checks if all have quota. [`Batch::run`] does both for an ordinary request, and
+//! [`lifecycle`] adds the steps of a request that waits or outlasts its decision. A decision that
+//! needs more than one table call passes through `bans`, `scaled`, `metered` and `charge`, each of
+//! which hides one feature from the next.
 //!
-//! Adapters call [`Batch::run`], which takes all three steps for an ordinary request. [`lifecycle`]
-//! adds the steps of a request that waits, or that outlasts its decision.
-//!
-//! A decision that needs more than one call of the counter table passes through layers, each of
-//! which hides one feature from the next:
-//!
-//! - `bans` denies banned keys.
-//! - `scaled` converts token buckets with *tiers*, whose rate depends on the request.
-//! - `metered` allows for refunds, for limits beyond 32 bits, and for what requests hold while they
-//!   run: concurrency *slots*, and *reservations*, which are slots that weigh an estimated cost.
-//! - `charge` calls the table.
-//!
-//! An adapter supplies its configuration as [`Rules`] and its memory as a [`Store`]. Nothing here
-//! locks. A typical request that fits its [`Batch`] does not allocate. Tracking `replaces` and
-//! `last` can, and so does a request with several descriptors that is previewed or needs more than
-//! one table call.
+//! Nothing here locks. A typical request that fits its [`Batch`] does not allocate. Tracking
+//! `replaces` and `last` can, and so does a request with several descriptors that is previewed or
+//! needs more than one table call.
 
 #![forbid(unsafe_code)]
 
@@ -125,9 +114,8 @@ pub trait Store {
     fn client_in_key(&self, _check: &Check, _keys: &DeniedKeys, _now_ms: u64) -> Option<Client> {
         None
     }
-    /// Whether a check's key has an address. If the request's client is only *presumed*, from some
-    /// entry that looks like an address and may thus be forged, its exemption lifts only such
-    /// checks.
+    /// Whether a check's key has an address. If the request's client is only
+    /// [presumed](Client::is_presumed), its exemption lifts only such checks.
     fn counts_by_address(&self, _check: &Check) -> bool {
         false
     }
@@ -166,7 +154,7 @@ pub struct Check {
     pub is_trial: bool,
     /// Set if its rule has `notify`, which raises an event when a key reaches a share of its limit.
     pub notifies: bool,
-    /// Set by [`Batch::apply`] if one member, the key's *owner*, grants the quota to all others.
+    /// Set by [`Batch::apply`] if the key's owner grants the quota.
     is_exact: bool,
     /// Set if it waits in a queue for its slot. The life cycle takes that slot before the decision,
     /// so the decision neither takes one nor denies.
@@ -187,8 +175,7 @@ pub struct Check {
     scale: u32,
     /// Whether something overrides its counter, such as a limit of 0 or a manual ban.
     standing: Standing,
-    /// Whether its hits come from the adapter, or from its rule's *price*, which computes them from
-    /// the request's attributes.
+    /// Whether its hits come from the adapter, or from its rule's price.
     priced: PricedBy,
 }
 

@@ -1,12 +1,4 @@
-//! The life cycle of one request, from its selected rules to its last charge. It does no I/O.
-//!
-//! An ordinary request is decided at once and leaves nothing behind. A [`Lifecycle`] is for a
-//! request that must wait, or that still matters after its decision: it holds a concurrency *slot*,
-//! *reserves* an estimate of its cost, or is charged by the status of its response.
-//!
-//! A request waits when a rule is exact or has a queue. One member of the cluster, the key's
-//! *owner*, then grants the quota. A *claim* is what the request asks of the owner, and a *ruling*
-//! is the answer. The adapter does the waiting, and its driver talks to the owners.
+//! The life cycle of a request that waits, or that outlasts its decision. It does no I/O.
 //!
 //! Every adapter keeps one order. It first denies a request that local counts refuse, then applies
 //! any `delay`, then waits in queues, and only then takes slots and charges hits. spec: que-14
@@ -23,10 +15,6 @@
 //! After every step the adapter passes [`Lifecycle::endings`] to its driver, which returns the
 //! grants to their owners. A request that leaves at any other point is
 //! [abandoned](Lifecycle::abandon). spec: exa-7, slt-8, pol-16
-//!
-//! Each step gets a `Host`, which has the adapter's present rules and counters. A *batch* has the
-//! checks of one request. A *late charge* is made after the response, and never denies. A claim's
-//! *ending* tells its owner whether the granted hits were charged.
 
 mod claims;
 mod delay;
@@ -106,7 +94,7 @@ impl Terms {
 }
 
 /// Whether any check of the claim's key does more than read. A check without hits only reads,
-/// unless it was its rule's price that came to 0. `is_kin` matches all rows of one counter.
+/// unless it was its rule's price that came to 0.
 fn is_charged(batch: &Batch, claim: &Claim) -> bool {
     let (_, key) = claim.counter;
     batch
@@ -401,8 +389,8 @@ impl Pending {
         }
     }
 
-    /// As [`Pending::of`], with all that a late charge needs: the *plan*, which is the request's
-    /// tier or rate under a token bucket. `None` if the rule has no counters.
+    /// As [`Pending::of`], with all that a late charge needs: the request's plan under a token
+    /// bucket. `None` if the rule has no counters.
     fn under(check: &Check, host: &impl Host) -> Option<Self> {
         // Only the meter of a rule with slots, reservations or large units carries the name.
         let name = if check.meter.is_plain() {

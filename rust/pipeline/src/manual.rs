@@ -1,14 +1,5 @@
-//! Applies the bans and exemptions that an operator has given manually.
-//!
-//! Either can be for one key of a rule, or for a network, and both are stored in `DeniedKeys`. The
-//! ban or exemption of a network applies under every rule that a request from that network meets,
-//! so each check also looks up the address of the request's *client*. If the key is banned and the
-//! client exempt, or the reverse, the ban wins.
-//!
-//! This module only changes a [`Check`] before its decision. A banned check gets
-//! [`Standing::Banned`], and [`crate::bans`] denies it. An exempt check is never denied: a window
-//! still counts its hits, and a token bucket or a concurrency limit is skipped. spec: ban-12,
-//! ban-17
+//! Applies an operator's bans and exemptions of keys and networks to checks, before their decision.
+//! A network's ban or exemption applies under every rule. spec: ban-12, ban-17
 
 use gabion_rule::manual::Kind;
 use gabion_rule::{Holds, Mode};

@@ -1,24 +1,9 @@
-//! Decides checks whose usage is more than their counter shows.
+//! Decides checks whose usage is more than the 32-bit count in their row shows.
 //!
-//! The counter table only compares the 32-bit count in a key's row with a limit. Three features go
-//! beyond that, and `run` handles them on the slow path of a decision:
-//!
-//! - Requests in flight *hold* weight in a separate slot table: 1 for a concurrency *slot*, and the
-//!   estimated cost for a *reservation*. That weight adds to the usage.
-//! - Refunds are counted under a second key, since replicated counts can only grow. They subtract
-//!   from the usage.
-//! - A limit beyond 32 bits is counted in *units* of many hits, with a remainder beside the count.
-//!   A key whose own limit does not suit the unit gets further rows (see `tallies`).
-//!
-//! Each such check gets [`Offsets`], which turn it into a plain charge under the limit that makes
-//! the table's verdict the right one. The reading is converted back afterwards. For example, under
-//! a limit of 100 with 30 hits held and 10 refunded, the table is asked to charge under a limit of
-//! 100 - 30 + 10 = 80.
-//!
-//! A check's `full_limit` is its limit in hits, and is 0 unless its rule or its limit needs this
-//! module. A check is *seated* if a queue has already given it its slot, and *passive* if it cannot
-//! deny, like a refund or a charge after the response. An *overdraft* records its hits even if the
-//! request is denied. To *fail open* is to admit a request without counting it.
+//! The weight that requests in flight hold adds to the usage. Refunds subtract from it, and have a
+//! second key, since replicated counts can only grow. A limit beyond 32 bits is counted in units of
+//! many hits. [`Offsets`] turn each such check into a plain charge: under a limit of 100, with 30
+//! hits held and 10 refunded, the table charges under a limit of 100 - 30 + 10 = 80.
 
 mod tallies;
 
@@ -112,8 +97,7 @@ impl Check {
         }
     }
 
-    /// Its hits in the counter's units, rounded up. A token bucket with tiers counts *parts* of its
-    /// burst instead, of which one hit takes `scale`.
+    /// Its hits in the counter's units, rounded up. A token bucket with tiers has them in parts.
     #[inline]
     pub(super) fn weight(&self) -> u32 {
         match self.slot_unit() {

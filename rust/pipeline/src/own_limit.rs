@@ -1,23 +1,7 @@
 //! Applies a limit that depends on the request, under a rule with `tiers` or `limit_from`.
 //!
-//! `tiers` chooses a limit from a list by an attribute of the request, and `limit_from` reads the
-//! limit itself from an attribute. All keys of such a rule share one kind of counter, so the limit
-//! travels with each [`Check`] (the rule as it applies to one request). Selection calls
-//! `Check::limited` to put it there. Take a rule of `100r/m` whose tiers are `pro: 1000r/m`,
-//! `blocked: 0` and `staff: unlimited`:
-//!
-//! - A `pro` request is checked against 1,000. A key that changes tier keeps its usage.
-//! - A `blocked` request is denied. It is not charged, and does not count towards a ban.
-//! - A `staff` request is never denied. A window still counts it, and a token bucket does not.
-//!
-//! A token bucket refills every key at one speed, so it counts *parts* of the burst instead of
-//! hits. A key with ten times the rate pays a tenth of the parts for a hit; that price is the
-//! check's `scale`. [`crate::scaled`] converts between the two.
-//!
-//! spec: pol-14, pol-24
-//!
-//! A window with a very large limit counts in *units* of many hits. A check's `limit` is in those
-//! units, and saturates at `OPEN_LIMIT` (`u32::MAX`). Its `full_limit` is in hits.
+//! All keys of such a rule share one kind of counter, so the limit travels with each [`Check`], and
+//! a key that changes tier keeps its usage. spec: pol-14, pol-24
 
 use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_rule::own_limits::OwnLimit;
@@ -35,7 +19,7 @@ pub(super) enum Standing {
     Counted,
     /// It has no limit. Holds the rule's mode, since the check's own is changed so as not to deny.
     Unlimited(Mode),
-    /// Its limit is zero.
+    /// Its limit is zero. It is denied, is not charged, and does not count towards a ban.
     Closed,
     /// An operator has banned its key or its client. `has_limit` is false if the key has no limit
     /// to show, because that is 0 or `unlimited`.

@@ -1,13 +1,5 @@
 //! Applies the prices of rules to checks, and counts how reservations were settled.
 //!
-//! A check's *hits* are what the request counts as. By default the adapter sets the hits, but a
-//! rule can compute them from the request's attributes, for example from the tokens of an LLM call.
-//! A rule can have two such prices. Its `estimate` is what a request reserves while it runs, and
-//! its `cost` is what the request is charged. [`gabion_rule::price`] computes them. Selection calls
-//! `Check::price`, and the adapter calls `late_cost` when a request with a reservation has ended.
-//!
-//! # The sum
-//!
 //! A price is a number, or the sum of attributes times weights. Each value is rounded up to a
 //! millionth. The sum is exact, is rounded up once, and saturates at 2^64 - 1. So 3 input tokens at
 //! 0.5 and 1 output token at 1.25 cost 2.75, which is 3 hits. Prices are in the digest by which
@@ -17,17 +9,13 @@
 //! A request of 0 hits only reads, and is not priced. A request whose estimate comes to 0 still
 //! waits for its turn in a queue. A request that no upstream received pays no price (spec: slt-13).
 //!
-//! # Missing values
-//!
 //! A sum that lacks a value is a lower bound. The hits are then the higher of that sum and what
 //! they would be without the price.
 //!
-//! A weight can come from a *lookup*, a list that maps an attribute such as a model's name to a
-//! value. A request that the list lacks gets its highest weight. If only part of the list is
-//! loaded, the highest may be missing, so the sum is again a lower bound. A list is faulty if it
-//! has a value that is no weight, or if several of its fields could be the weight.
-//!
-//! # Precedence
+//! A weight can come from a lookup. A request that the list lacks gets its highest weight. If only
+//! part of the list is loaded, the highest may be missing, so the sum is again a lower bound. A
+//! list is faulty if it has a value that is no weight, or if several of its fields could be the
+//! weight.
 //!
 //! An adapter's setting for one rule overrides that rule's price, and the price overrides a setting
 //! for all rules. In gabiond a complete price overrides the call's `hits_addend`, but a call that

@@ -1,14 +1,4 @@
-//! Decides as envoyproxy/ratelimit (the "reference") does, for rules read from its configuration
-//! format.
-//!
-//! gabiond can replace that service, and calls `Batch::decide_in` so as to give the same answers.
-//! That wraps an ordinary decision, and differs in two things: quotas, and the mode of *limit
-//! overrides*, which are limits that a request supplies in a descriptor. The reference also charges
-//! descriptors one by one, whereas Gabion charges them together; `InOrder` converts the results.
-//!
-//! A quota is a rule under `quota_mode` or the global `QUOTA_MODE`. It is charged as a dry run, so
-//! it does not deny by itself. The request is then denied if all the quotas that it meets are used
-//! up, unless the global `SHADOW_MODE` is set, under which the reference only reports denials.
+//! Decides quotas and limit overrides as envoyproxy/ratelimit (the "reference") does.
 
 use gabion_rule::reference::Entry;
 use gabion_rule::{Mode, OverrideUnit, RuleIdx, RuleTable};
@@ -29,7 +19,7 @@ pub struct ReferenceRule {
 }
 
 impl ReferenceRule {
-    /// Whether it is a quota.
+    /// Whether it is a quota, which is charged as a dry run so that it does not deny by itself.
     pub fn is_quota(&self) -> bool {
         self.entry.quota || self.entry.global_quota
     }
@@ -144,7 +134,7 @@ impl ReferenceMode {
         &self.rules
     }
 
-    /// Whether `SHADOW_MODE` is set.
+    /// Whether `SHADOW_MODE` is set, under which the reference only reports denials.
     pub fn is_shadow(&self) -> bool {
         self.global.global_shadow
     }

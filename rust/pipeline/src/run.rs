@@ -1,19 +1,9 @@
 //! The request path: the one function with which every adapter decides a request.
 //!
-//! Most requests meet only enforced rules that count hits, and are admitted. [`Batch::run`] selects
-//! their rules, making one `Check` for each, charges them in one call of the counter table, and
-//! updates the statistics. It does so in little enough code that a proxy pays few cache misses for
-//! it, which is why so much here is inlined or marked as cold.
-//!
-//! Any other request is *rare*, and leaves the function early. `Progress` tells its adapter (nginx,
-//! Envoy, gabiond or the library) how to continue with the same batch, so no rule is selected
-//! twice, and no key is hashed twice. `Batch::run_sole` is the same path for a single rule.
-//!
-//! Only the rules that apply to a request can make it leave. For example, a queue on `/export`
-//! costs the requests for other paths nothing.
-//!
-//! A *zone* is one counter table; only nginx has several. A check's *charge* is what it asks of the
-//! table, and a *finding* is the check with the table's verdict.
+//! Most requests meet only enforced rules that count hits, and are admitted. That takes little
+//! enough code that a proxy pays few cache misses, which is why so much here is inlined or cold.
+//! Any other request is *rare*, and leaves early with a batch that its adapter continues, so no key
+//! is hashed twice. Only the rules that apply to a request can make it leave.
 
 use std::cmp::Reverse;
 use std::hint::cold_path;
@@ -78,8 +68,8 @@ impl Sole {
 impl Batch {
     /// Selects a request's rules as [`Batch::select`] does, and decides them if they only count.
     ///
-    /// `now_ns` gives the time in a zone, which is one counter table. It is called only if the
-    /// counters are read. If the request is admitted, `count` gets each finding and that time.
+    /// `now_ns` gives the time in a zone. It is called only if the counters are read. If the
+    /// request is admitted, `count` gets each finding and that time.
     #[inline(always)]
     pub fn run<R: Rules, F: FnMut(usize, RuleIdx, Dropped)>(
         &mut self,

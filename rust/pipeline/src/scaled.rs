@@ -1,14 +1,7 @@
 //! Decides token buckets whose keys have rates of their own, from `tiers` or `limit_from`.
 //!
-//! The table refills all keys of a rule at one speed. Such a bucket therefore counts *parts* of its
-//! burst instead of hits, and a check's `scale` is the parts that one hit takes. If the burst is
-//! 1,000 parts, a hit takes 100 for a key with a burst of 10, and 10 for a key with ten times that
-//! rate and burst. spec: pol-24
-//!
-//! Every decision on the slow path passes through [`run`]. It converts hits to parts, has
-//! [`metered::run`] decide, and converts the readings back to hits. A debt in parts means nothing
-//! at another rate, so each rate (*plan*) that a key has had lately has a row of its own in the
-//! table, which [`Plans`] finds and keeps up to date.
+//! The table refills all keys of a rule at one speed, so such a bucket counts parts of its burst.
+//! Of 1,000 parts, a hit takes 100 under a burst of 10, and 10 under a burst of 100. spec: pol-24
 
 mod plans;
 #[cfg(test)]

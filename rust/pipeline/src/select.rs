@@ -1,23 +1,8 @@
 //! Selects the rules that apply to a request, and makes a [`Check`] for each.
 //!
-//! This is the first step of every decision. An adapter calls [`Batch::select`], and describes its
-//! request to the [`Selector`] that it gets. There are two kinds of rule. Some match a whole
-//! *descriptor* (a list of keys and values), as in Envoy's rate limit service, and `match: request`
-//! rules read attributes by name. Rules are grouped in named *domains*, and each domain's rules are
-//! compiled into a [`Program`]. `gabion-rule` does the matching and hashes the keys; this module
-//! turns each match into a check, with the rule's options and the request's cost.
-//!
-//! This is the request path, so most methods have a short inlined case and a fallback that is kept
-//! out of line. A rule that needs more than a charge of its counter is *rare*, and makes the
-//! request leave [`Batch::run`].
-//!
-//! Selection charges and counts nothing. It has one side effect: for a rule whose usage is exported
-//! for billing, it records which customer a key belongs to, since only selection has the request's
-//! attributes.
-//!
-//! A rule can override others: `replaces` names them, and `last` skips all later rules of its
-//! domain. Those are dropped at the end of the selection, since the overriding rule may be found
-//! after them. A *flag* is a switch that an operator sets at run time.
+//! This is the request path, so most methods have a short inlined case and a fallback out of line.
+//! Selection charges nothing. Its one side effect is to record the customer of a billed key, since
+//! only selection has the request's attributes.
 
 use std::cell::RefCell;
 use std::hint::cold_path;
@@ -427,7 +412,8 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         self.selected.is_rare
     }
 
-    /// Removes the checks of rules that another selected rule overrides.
+    /// Removes the checks of rules that another selected rule overrides. This comes last, since the
+    /// overriding rule may be found after them.
     #[inline(never)]
     fn drop_superseded(&mut self) {
         let table = self.scene.rules.table();
@@ -524,8 +510,7 @@ impl Check {
         let rule = applies.rule;
         let mode = table.rule(rule).map_or(Mode::Enforce, |rule| rule.mode);
         let mut check = Check::new(applies, rules.locate(rule), mode, cost);
-        // An *overdraft* records a cost even if it does not fit. With `AtLimit`, a later check of
-        // no hits is denied once nothing remains.
+        // With `AtLimit`, a later check of no hits is denied once nothing remains.
         if table.overdraft(rule) == gabion_rule::Overdraft::On && !cost.refund {
             check.overdraft = Some(Overdraft::AtLimit);
         }
@@ -534,7 +519,6 @@ impl Check {
             check.ban = BanState::Clear;
         }
         check.notifies = table.notify(rule).is_some();
-        // A rule has a *meter* if it holds slots or reservations, or counts in units of many hits.
         if let Some(meter) = table.meter(rule) {
             check = metered(check, table, *meter);
         }

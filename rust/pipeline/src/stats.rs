@@ -1,13 +1,7 @@
-//! Decision statistics: what is counted, and counters for it in process memory.
-//!
-//! Adapters update these after each decision, and metrics and the admin API read them. `RuleStats`
-//! has the counters of one rule, and `Tally` those of the whole process, including each `Cause` for
-//! which a request *failed open*: it was admitted without being counted. nginx keeps the same rule
-//! counters in shared memory instead.
+//! Decision statistics: running totals in process memory, updated with relaxed atomics.
 //!
 //! A rule's counts describe its own verdict, whatever other rules say about the same request. The
-//! exception is [`Counter::Hits`], because any rule's denial withholds the hits. All counts are
-//! running totals, updated with relaxed atomics.
+//! exception is [`Counter::Hits`], because any rule's denial withholds the hits.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -151,7 +145,7 @@ pub enum Counter {
     KeyTooLong,
     /// Admitted uncounted.
     FailOpen,
-    /// Skipped by its flag, a switch that an operator sets at run time.
+    /// Skipped by its flag.
     Flag,
     /// Skipped because an attribute could not be read.
     Unreadable,

@@ -1,13 +1,7 @@
 //! Finds the share of its limit that a key has reached, for rules with `notify`.
 //!
-//! Such a rule raises an event when a key passes a threshold, such as 80 %, once in each
-//! [`Period`]. The code that raises events calls this module after a decision, with the `Finding`
-//! that has the rule's verdict and reading.
-//!
-//! That takes two steps, so that most requests cost no further read. [`Level::at_most`] gives an
-//! upper bound from the finding alone. The bound can include hits which are never charged, such as
-//! the estimates that requests in flight have reserved. So if it passes a threshold,
-//! [`Level::confirmed`] reads the counter again before an event is raised. spec: evt-2
+//! So that most requests cost no further read, the finding alone gives an upper bound, and the
+//! counter is read again only if that passes a threshold. spec: evt-2
 
 use gabion_admit::Plan;
 use gabion_rule::limits::CALENDAR_MONTH_NS;
@@ -65,10 +59,8 @@ impl Level {
     /// The most that a finding's key can have reached; `None` if its counter has not decided it.
     /// [`Level::confirmed`] has the exact figure.
     ///
-    /// The *check* is the rule as it applies to this request. Its counter has not decided if its
-    /// `standing` says that something overrides the counter (a limit of 0 or `unlimited`, or an
-    /// operator's ban or exemption), if the rule failed open or the key is banned, or if the check
-    /// is a refund, which only gives hits back.
+    /// The counter has not decided if the check's `standing` overrides it, if the rule failed open
+    /// or the key is banned, or if the check is a refund, which only gives hits back.
     pub fn at_most(finding: Finding<'_>) -> Option<Level> {
         let check = finding.check;
         let is_counted = check.standing == Standing::Counted

@@ -1,8 +1,5 @@
-//! Lengthens the `Retry-After` of denials that no waiting will end.
-//!
-//! A counter only knows when its own window ends. Under a rate per second, it would ask a client
-//! that is blocked for good to return every second. That concerns a rule with `mode: deny`, and a
-//! request that costs more than the whole limit. Both are told to wait for a minute. spec: adm-8
+//! Lengthens the `Retry-After` under `mode: deny`, and for a cost above the whole limit. A rate per
+//! second would otherwise ask a client that is blocked for good to return every second. spec: adm-8
 
 use gabion_admit::Outcome;
 use gabion_admit::limits::SECOND_NS;

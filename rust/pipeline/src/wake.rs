@@ -1,18 +1,9 @@
-//! Decides when the driver polls the table for new hits.
+//! Decides when the driver polls the table for new hits. spec: pmp-8
 //!
-//! Requests count their hits in the table, and the driver's pump polls it to send them to the
-//! peers. A poll costs far more than the few rows that it finds, so polls should be rare. But hits
-//! that wait for a poll are unknown to peers, who may spend the same quota. An adapter that shares
-//! a process with the driver therefore reports its hits to an [`Allowance`], and wakes the driver
-//! when that is spent. The interval can then double even under load, from 1 ms to 10 ms. It starts
-//! over at a wake-up, and when the gossip node sends updates that it considers urgent. nginx does
-//! not attach an allowance, since its workers are separate processes.
-//!
-//! The allowance is spent by any hit on a key that has used half of its limit, or once the hits
-//! since the last poll have taken 1 / (2 n) of their keys' remaining quota, for n members. With 5
-//! members and a key that has 1,000 hits left, that is about 100 hits.
-//!
-//! `PollSchedule` only computes times. The driver and the simulator supply the timers. spec: pmp-8
+//! A poll costs far more than the few rows that it finds, but peers may spend the quota of hits
+//! that wait for one. An adapter in the driver's process therefore reports its hits to an
+//! [`Allowance`], and wakes the driver when that is spent, so that polls can slow down even under
+//! load. nginx attaches none, since its workers are separate processes.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
@@ -23,8 +14,8 @@ pub const POLL_MIN_NS: u64 = 1_000_000;
 /// The poll interval of an idle driver.
 pub const POLL_MAX_NS: u64 = 10_000_000;
 
-/// The poll interval while nobody waits for new hits. A token bucket's row remembers its hits for a
-/// slot of time, which lasts at least 256 ms.
+/// The poll interval while nobody waits for new hits. A token bucket's row remembers its hits for
+/// an interval of at least 256 ms.
 const POLL_UNHURRIED_NS: u64 = 250_000_000;
 /// The weight of hits that use up all that a key had left. A *weight* is the fraction of a key's
 /// remaining quota that some hits took, in fixed point: a tenth is `WHOLE / 10`.

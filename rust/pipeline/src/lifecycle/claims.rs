@@ -1,16 +1,8 @@
 //! Tracks the claims of one request, from the ask to the return of each grant.
 //!
-//! Under an exact rule or a queue, the key's owner answers each claim with a [`Ruling`]. If it does
-//! not answer in time, the claim *lapses*, and local counts decide. Every claim finally gets an
-//! [`Ending`], which tells the owner whether its hits were charged. A request's `Lifecycle` keeps
-//! these steps in `Claims`, and the adapter passes the endings to the driver.
-//!
-//! A rule that charges by the response's status, such as one for failed logins, charges nothing
-//! while its requests (*attempts*) run. The owner limits them by its grants. Without the owner, the
-//! counter alone would admit any number of attempts at once. So each member also counts its own
-//! attempts, as *slots* in the table that otherwise serves concurrency limits. spec: exa-16
-//!
-//! A claim's `Hold` says how long its grant lasts: until the decision, or while the request runs.
+//! A rule that charges by the response's status charges nothing while its requests (*attempts*)
+//! run, and without the owner's grants its counter would admit any number at once. So each member
+//! also counts its own attempts, in the slot table. spec: exa-16
 
 use std::collections::BTreeSet;
 

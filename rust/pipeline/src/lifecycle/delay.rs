@@ -1,13 +1,8 @@
-//! Puts a request's delay before its queues and its slots.
+//! Puts a request's delay before its queues and slots, which it should not hold while delayed.
 //!
-//! A token bucket with `delay` slows excess requests down instead of denying them. A request should
-//! not hold a slot, or its turn in a queue, while it is only being delayed. The delay follows from
-//! the charge of the bucket, so the rules with `delay` are decided first, and the others once the
-//! delay has passed. The request keeps that first charge even if it is then denied, so it is
-//! previewed against all its rules beforehand. spec: que-14
-//!
-//! An adapter calls `delay_first` after it has selected the request's rules into a `Batch`, and
-//! before `Lifecycle::begin`.
+//! The delay follows from the charge of a bucket, so the rules with `delay` are decided first. The
+//! request keeps that charge even if it is then denied, so it is previewed against all its rules
+//! beforehand. spec: que-14
 
 use gabion_rule::{Counted, Holds};
 
@@ -27,7 +22,7 @@ pub enum First {
 }
 
 /// Previews a batch that has been selected, and finds what comes first. `is_queued_elsewhere` if
-/// the request has a queue that is not in the batch.
+/// the request has a queue that is not in the batch. Call it before `Lifecycle::begin`.
 #[cold]
 pub fn delay_first(
     batch: &mut Batch,

@@ -1,10 +1,5 @@
-//! Charges a request whose lease has expired, and corrects that charge if its cost arrives later.
-//! spec: slt-9
-//!
-//! A caller that never reports a request's end has probably crashed, after the upstream did its
-//! work. So the request pays its estimates at the expiry, like any request without a cost. A later
-//! report charges or refunds the difference: after an estimate of 4,000, a cost of 5,000 charges
-//! 1,000 more, and a cost of 1,500 refunds 2,500.
+//! Charges the estimates of an expired lease, and corrects them if the cost arrives later. A caller
+//! that never reports has probably crashed after the upstream did its work. spec: slt-9
 
 use gabion_admit::Plan;
 use gabion_rule::Holds;
@@ -28,7 +23,8 @@ impl Lifecycle {
         self.pending = reservations;
     }
 
-    /// As [`Lifecycle::settle`], for a request that has paid its estimates at `paid_ns`.
+    /// As [`Lifecycle::settle`], for a request that has paid its estimates at `paid_ns`. It charges
+    /// or refunds the difference.
     pub fn correct(
         &mut self,
         host: &impl Host,

@@ -1,15 +1,7 @@
 //! What a request's [life cycle](super::Lifecycle) needs of its adapter.
 //!
-//! The adapter is nginx, Envoy, gabiond or the library, and the life cycle follows one request
-//! through waits, its response and its final charge. A request can outlive a reload, so a life
-//! cycle keeps no reference to rules or tables. Each step gets a [`Host`] instead, which has the
-//! present ones. A reload can also renumber the rules, so the host's [`Catalog`] finds a rule again
-//! from a [`Part`]: the counter name, key, hits and limit that the request has kept.
-//!
-//! Under an *exact* rule, one member (the key's *owner*) grants the quota to all others.
-//!
-//! Several methods serve nginx alone. A worker that a reload has replaced goes on serving its
-//! requests, but cannot load the new rules, and may have lost its counters to a new zone.
+//! A request can outlive a reload, so it keeps no reference to rules or tables. An nginx worker
+//! that a reload has replaced cannot load the new rules, and may have lost its counters.
 
 use gabion_rule::in_flight::Part;
 use gabion_rule::own_limits::{OwnLimit, Plan};
@@ -29,7 +21,7 @@ pub trait Catalog {
     /// Rebuilds a check for the rule that has the part's counters. `likely` is the index to try
     /// first. `None` if a reload has removed the rule.
     fn check_of(&self, part: &Part, likely: RuleIdx) -> Option<Check>;
-    /// The *plan* of a check whose rule is a token bucket with tiers: which tier or rate it has.
+    /// The plan of a check whose rule is a token bucket with tiers.
     fn plan_of(&self, _check: &Check) -> Option<Plan> {
         None
     }
@@ -173,8 +165,7 @@ pub trait Host: Store {
     /// wait.
     fn note_wait(&self, _check: &Check, _tenant: Tenant, _waited_ns: u64) {}
 
-    /// The request's *tenant* in a check's queue: a hash of its value of the rule's `fair_by`. A
-    /// queue serves its tenants in turn.
+    /// The request's tenant in a check's queue.
     fn tenant(&self, _check: &Check) -> Tenant {
         Tenant::NONE
     }

@@ -1,17 +1,5 @@
 //! The steps after a request was admitted: its status, its cost, and its move to another member.
 //!
-//! An admitted request keeps a [`Pending`] for each check (rule that applies to it) that its end
-//! completes. Its `Part` has the counter's name, the key, the hits and the limit, from which the
-//! check is rebuilt under the present rules. [`Lifecycle::respond`] charges the rules that count
-//! responses by their status, and [`Lifecycle::finish`] settles the reservations. Both are *late
-//! charges*: they count even past the limit, and never deny.
-//!
-//! Under an exact rule, the request also has a *claim*: quota that the member which owns the key
-//! has granted. A late charge ends the claim, so that the owner learns what was really used. When a
-//! gabiond member stops, `parts` describes each request in flight, and a peer calls `adopt`.
-//!
-//! # Reservations
-//!
 //! A reservation is a slot whose weight is the request's estimated cost. It fits if the hits used,
 //! the weight held and the estimate (at least 1) are within the limit. Under a limit of 10,000 with
 //! 5,000 used and 2,000 held, an estimate of 3,000 fits and one of 3,001 does not.
@@ -44,7 +32,7 @@ use crate::{Batch, Check, Finding};
 /// The statuses of a request whose client hung up, in nginx and in Envoy.
 const HANG_UPS: [&[u8]; 3] = [b"499", b"0", b"000"];
 
-/// The time of a late charge, and who counts its findings.
+/// The time of a late charge, which counts even past the limit, and who counts its findings.
 pub struct Charging<'c> {
     /// Cluster time.
     pub now_ns: u64,
@@ -53,8 +41,7 @@ pub struct Charging<'c> {
 }
 
 /// A counter on which one call has several reservations, as when two descriptors have the same key.
-/// If the report gives their total cost, the first pays for all. `is_kin` tells whether two keys
-/// belong to one counter.
+/// If the report gives their total cost, the first pays for all.
 struct SharedKey {
     key: Key,
     /// The number of reservations.

@@ -1,16 +1,4 @@
 //! Finds the checks that have a queue, takes their slots, and counts their waits.
-//!
-//! A rule with a queue lets the request wait instead of denying it. The request waits either for a
-//! concurrency *slot*, which this module handles, or for the quota of a rate, which the module
-//! `quota` handles. The module `waiting` calls both in the right order. The queues themselves are
-//! in the gossip thread.
-//!
-//! A decision that found a key's slots full would have to deny. So the slots of rules with a queue
-//! are taken before the decision, and their checks are marked as *seated*, which makes the decision
-//! leave them alone. A request that cannot be seated makes a *claim*, and waits until the member
-//! that owns the key gives it its *turn*, in a `Ruling`. Under an *exact* rule every request asks
-//! that owner; under other rules a request asks only if it finds no free slot, or finds that others
-//! wait.
 
 use gabion_admit::exact::{Claim, Hold, Ruling};
 use gabion_admit::queue::{Exit, Place, complement, mark_id};
@@ -131,8 +119,7 @@ pub(super) fn queue_of(check: &Check, host: &impl Host) -> Option<Queue> {
     }
 }
 
-/// Whether a check's denial would be acted on. Only then does its request really wait. `is_trial`
-/// marks an enforced check whose denial the adapter only reports.
+/// Whether a check's denial would be acted on. Only then does its request really wait.
 pub(super) fn is_enforced(check: &Check) -> bool {
     check.mode == Mode::Enforce && !check.is_trial
 }
@@ -177,8 +164,8 @@ pub(super) fn select(batch: &mut Batch, host: &impl Host) -> bool {
     has_any
 }
 
-/// Where a check waits: its queue, its *tenant* (the queue serves tenants in turn), and the queue's
-/// rank in the order in which a request passes several queues.
+/// Where a check waits: its queue, its tenant, and the queue's rank in the order in which a request
+/// passes several queues.
 pub(super) fn place_of(check: &Check, host: &impl Host) -> Option<Place> {
     Some(Place {
         queue: queue_of(check, host)?,
@@ -236,7 +223,7 @@ pub(super) enum Rivals {
 }
 
 /// Takes the slots of all seated checks, or of none. Returns whether the request can go on to its
-/// decision.
+/// decision. This comes first, because a decision that found a key's slots full would have to deny.
 pub(super) fn seat(batch: &mut Batch, host: &impl Host, rivals: Rivals) -> bool {
     // Without a slot table, the decision fails open: it admits the request uncounted.
     let Some(table) = host.slots() else {

@@ -1,13 +1,5 @@
-//! The checks of windows and token buckets that wait in a queue for quota.
-//!
-//! A rate with a queue is exact: one member, the key's *owner*, grants its quota. So such a check
-//! makes a *claim* on the owner like any other exact check. The difference is that the owner keeps
-//! a claim that does not fit, and grants it once enough quota has accrued.
-//!
-//! The request's life cycle calls the functions here, which use this member's own counts in two
-//! places. Before the wait, [`too_late`] finds a request that could not be served within its
-//! timeout, and so is denied at once. After the wait, [`is_lacking`] finds a request that has its
-//! grant but still does not fit the local counter, and so waits again. spec: que-10
+//! The checks of windows and token buckets that wait in a queue. Such a rule is exact, and the
+//! owner keeps a claim that does not fit until enough quota has accrued. spec: que-10
 
 use gabion_admit::exact::Claim;
 use gabion_admit::queue::Place;
@@ -36,9 +28,8 @@ pub(super) fn place(claim: &Claim, batch: &Batch, host: &impl Host) -> Option<Pl
     place_of(check, host)
 }
 
-/// The least time until a denied check fits. It is 0 if only reservations (the estimated costs of
-/// requests in flight) fill the limit, since their requests may end at any moment. Such a denial
-/// has the fixed wait `HELD_WAIT_NS`.
+/// The least time until a denied check fits. It is 0 if only reservations fill the limit, since
+/// their requests may end at any moment. Such a denial has the fixed wait `HELD_WAIT_NS`.
 pub(super) fn least_wait_ns(found: Finding<'_>) -> u64 {
     match found.charge.verdict.retry_after_ns {
         HELD_WAIT_NS if found.check.reserves() => 0,

@@ -2,8 +2,6 @@
 //!
 //! A dry run never makes a request wait, but it should report what enforcing the rule would do. A
 //! request over the limit either *would wait*, and is then counted as allowed, or would be denied.
-//! `rehearse` runs just before the decision, and marks each check so that the decision gives that
-//! result.
 //!
 //! - Under a concurrency rule, a request that finds no free slot takes one anyway, so the slots
 //!   beyond the limit stand for the waiters. Each member has its own queue, whose length is taken
@@ -27,7 +25,8 @@ use crate::charge::counter_of;
 use crate::finding::hits_with;
 use crate::stats::Said;
 
-/// Prepares the decision of the dry runs that have a queue. Returns the last that would wait.
+/// Prepares the decision, which must follow at once, of the dry runs that have a queue. Returns the
+/// last that would wait.
 pub fn rehearse(batch: &mut Batch, host: &impl Host, now_ns: u64) -> Option<Queued> {
     let mut queued = None;
     for position in 0..batch.checks.len() {
@@ -56,7 +55,7 @@ pub fn rehearse(batch: &mut Batch, host: &impl Host, now_ns: u64) -> Option<Queu
 }
 
 /// Gives a check that would wait for a slot one beyond the limit, and returns whether it would
-/// wait. The check is then *seated*, so the decision neither takes another slot nor denies it. The
+/// wait. The check is then seated, so the decision neither takes another slot nor denies it. The
 /// descriptors of a call that have the same key wait together, as in an enforced queue.
 fn take_slot(batch: &mut Batch, position: usize, queue: Queue, host: &impl Host) -> bool {
     let Some(table) = host.slots() else {

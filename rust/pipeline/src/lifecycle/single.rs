@@ -1,9 +1,5 @@
-//! A compact form of the [`Lifecycle`] of a request with one slot or reservation.
-//!
-//! A life cycle records what an admitted request holds until it ends: a slot or a reservation.
-//! gabiond keeps one for each request in flight, until the caller reports the request's end. There
-//! can be a million of them, and most hold just one thing. [`Single::of`] packs such a life cycle,
-//! and `From` restores it when the request ends.
+//! A compact form of the [`Lifecycle`] of a request with one slot or reservation. gabiond can keep
+//! a million life cycles, and most hold just one thing.
 
 use gabion_rule::in_flight::Part;
 use gabion_rule::own_limits::Plan;
@@ -59,7 +55,7 @@ impl Single {
         else {
             return None;
         };
-        // A claim, which is quota that another member has granted, has no place in this form.
+        // A claim has no place in this form.
         claims.is_empty().then_some(Single {
             name: part.name,
             key: part.key.to_bytes(),

@@ -1,13 +1,13 @@
 //! Takes a request through the queues of its rules, up to its decision.
 //!
-//! A rule with a queue lets a request wait for a concurrency *slot* or for quota, instead of
-//! denying it. One member, a key's *owner*, serves the key's queue for the whole cluster, whatever
-//! the rule's pace. The request reaches the owner through the driver. [`Lifecycle::begin`] comes
-//! here when the request arrives, and again after each wait:
+//! A rule with a queue lets a request wait for a slot or for quota, instead of denying it. A key's
+//! owner serves the key's queue for the whole cluster, whatever the rule's pace. The request
+//! reaches the owner through the driver. [`Lifecycle::begin`] comes here when the request arrives,
+//! and again after each wait:
 //!
 //! 1. [`Lifecycle::enter`] denies a request that no wait could help. It takes the request's slots
 //!    at once (*seats* it) if no rule is exact, the slots of all members leave room, and nobody
-//!    else waits. Otherwise it returns the *claims* with which the request joins the queues.
+//!    else waits. Otherwise it returns the claims with which the request joins the queues.
 //! 2. The owner's grant is the request's *turn*. [`Lifecycle::take_turns`] then takes the slots,
 //!    and the request is decided.
 //! 3. If another request of this member has taken the slot or the quota meanwhile, the request
@@ -16,9 +16,6 @@
 //!
 //! Waiters are recalled when their rules or limits may have changed, so that the adapter selects
 //! their rules again. A claim *lapses* if its owner does not answer, and local counts then decide.
-//!
-//! A claim's `Place` is the queue in which it waits. A claim with `Hold::Confirm` goes to no owner:
-//! the driver judges it, once the peers have confirmed which slots they hold.
 // defines: que-1
 
 use gabion_admit::Outcome;

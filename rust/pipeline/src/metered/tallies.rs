@@ -1,24 +1,7 @@
-//! Counts a key whose own limit does not suit its window's unit.
+//! Counts a key whose own limit does not suit the unit that all keys of its window share.
 //!
-//! A count has 32 bits, so a window with a large limit counts in *units* of many hits. All keys of
-//! a rule share that unit, but `limit_from`, `unlimited` or an exemption can give one key a far
-//! smaller or larger limit. A key can therefore have three rows, each of which is a [`Tally`]:
-//!
-//! - The *ordinary* row counts the rule's units.
-//! - The *fine* row counts single hits, under a limit of fewer than 100 units.
-//! - The *coarse* row counts 100,000 units at a time, once the ordinary row is nearly full.
-//!
-//! A key's limit can change, so its usage is always the sum of its rows. This module chooses the
-//! row to charge, adds up the others, and spreads a refund over all three. The parent module calls
-//! it while it decides a `Check`, which is one rule as it applies to a request. spec: bud-3, bud-4
-//!
-//! For example, take a rule whose unit is 10,000 hits. A key with a limit of 500 would not fill one
-//! unit, so it counts in its fine row. A key with a limit beyond 2^32 units would overflow its
-//! ordinary row, so it continues in its coarse row.
-//!
-//! A *remainder* is the part of a charge that makes no whole unit, and is kept beside the row. A
-//! check's `limit` is in units, and saturates at `OPEN_LIMIT` (`u32::MAX`). Its `full_limit` is in
-//! hits.
+//! Such a key also has a fine or a coarse row (see [`Tally`]). Its limit can change, so its usage
+//! is always the sum of its rows. spec: bud-3, bud-4
 
 use gabion_rule::own_limits::rows::{self, Rows as _, Tally, WHOLE_MAX};
 use gabion_table::limits::OPEN_LIMIT;

@@ -1,18 +1,12 @@
 //! Keeps the hits that a key owes when its plan changes.
 //!
-//! Under a token bucket with tiers, a key's *plan* is its rate, which changes when a customer
-//! upgrades, for example. A row is one bucket in the counter table, and its *debt* is what has been
-//! spent and not refilled. The bucket counts *parts* of its burst, and the plan's *scale* is the
-//! parts that one hit takes, so a larger plan has a smaller scale. A debt in parts thus means
-//! nothing under another plan. The parent module calls `Plans::of` and `begin` before it charges a
-//! request, and `conclude` afterwards.
-//!
-//! Each plan that a key has had lately therefore has a row of its own. A request is decided by its
-//! plan's row, and by what is reserved under any plan. Its hits are also charged to the rows of the
-//! key's other plans, up to their bursts, and a refund applies to all. So no debt is ever converted
-//! in place. A key that alternates between plans gets no more than the largest allows, and one that
-//! returns to a plan owes what it would have owed there. Beyond 8 plans at once, a further one
-//! shares the row of the nearest.
+//! A plan's scale is the parts that one hit takes, so a debt in parts means nothing under another
+//! plan. Each plan that a key has had lately therefore has a row of its own. A request is decided
+//! by its plan's row, and by what is reserved under any plan. Its hits are also charged to the rows
+//! of the key's other plans, up to their bursts, and a refund applies to all. So no debt is ever
+//! converted in place. A key that alternates between plans gets no more than the largest allows,
+//! and one that returns to a plan owes what it would have owed there. Beyond 8 plans at once, a
+//! further one shares the row of the nearest.
 //!
 //! To find those rows again, each plan has a *marker*: one more row of the bucket, whose key holds
 //! the scale. A plan lasts while its marker has debt. Each request raises the marker's debt above
