@@ -1,7 +1,4 @@
-//! Serves the library's admin API on the address in a filter's `admin_bind`.
-//!
-//! The API itself comes from the `Limiter` that the module runs, so this file only adds a small
-//! HTTP/1 server.
+//! A small HTTP/1 server for the limiter's admin API, on the address in a filter's `admin_bind`.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,9 +1,5 @@
-//! The thread on which requests wait, and the admin API is served.
-//!
-//! Envoy's workers must not block and have no async runtime, so the module runs one tokio runtime
-//! for the life of the process.
-//!
-//! The owner of a task holds a `Task`, so a wait is cancelled when its request goes away.
+//! The thread on which requests wait, and the admin API is served. Envoy's workers must not block
+//! and have no async runtime, so the module runs one tokio runtime for the life of the process.
 
 use std::sync::OnceLock;
 
@@ -26,7 +22,7 @@ pub(crate) fn start() -> std::io::Result<()> {
     Ok(())
 }
 
-/// A task that ends when this is dropped.
+/// A task that ends when this is dropped, so that a wait is cancelled when its request goes away.
 pub(crate) struct Task(AbortHandle);
 
 impl Drop for Task {

@@ -1,14 +1,9 @@
-//! Lets Envoy read the body of a request that the limiter holds back, within a memory budget for
-//! the whole process.
+//! Lets Envoy read the whole body of a waiting request, within a memory budget for the process.
 //!
 //! Envoy stops reading a waiting request at its buffer limit. In HTTP/2, the unread body then
 //! occupies part of the connection's flow-control window. Once waiting requests occupy the whole
 //! window, the admitted requests on that connection cannot finish their own bodies. Those requests
 //! then never free the concurrency slots that the others are waiting for.
-//!
-//! So `stream` raises the buffer limit of a request that starts to wait, which lets Envoy read its
-//! whole body. A [`BodyRoom`] is that request's share of the budget. Without a share, the request
-//! waits with its body unread.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -24,7 +19,8 @@ const UNKNOWN_LENGTH_BYTES: u64 = 1 << 20;
 /// The sum of all [`BodyRoom::bytes`]. It guards no other data.
 static TAKEN_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// One request's part of the budget, until it is dropped.
+/// One request's part of the budget, until it is dropped. A request that gets no part waits with
+/// its body unread.
 pub(crate) struct BodyRoom {
     bytes: u64,
     /// The request's buffer limit before it was raised.

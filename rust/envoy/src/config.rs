@@ -1,16 +1,6 @@
 //! Reads and checks the YAML, or JSON, that Envoy passes for a filter and for a route.
 //!
-//! A filter's text has three parts:
-//!
-//! - The policy has the rules. Rules are grouped in domains, and each request uses one domain.
-//! - The settings of the cluster member, the limiter that runs the rules, cover such things as
-//!   gossip and storage.
-//! - The [`Route`] settings are defaults that each route can override. Among them are the
-//!   bindings, which say where in a request each attribute that the rules read is found.
-//!
-//! Filters with one name share a member, so each [`Config`] has *fingerprints*, hashes of parts of
-//! its text, by which `members` tells what an update has changed. A *problem* makes Envoy reject
-//! the configuration, whereas a *notice* is only logged as a warning.
+//! A filter's text has a policy, the member's settings, and the defaults for each [`Route`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -81,7 +71,7 @@ pub(crate) struct Route {
     /// The filter names no domain, so `domain` is the only one in its policy, or is empty if the
     /// policy has no rules.
     pub(crate) is_implied: bool,
-    /// The bindings. An *attribute* is a named value of a request, such as its API key.
+    /// Where in a request each attribute is found.
     pub(crate) bind: Arc<Bindings>,
     /// Where a request's cost is found, for all rules. `hits` is charged on arrival. A rule with
     /// `reserve: true` instead holds `estimate`, and is charged `cost` when the request ends.
@@ -94,7 +84,8 @@ pub(crate) struct Route {
     pub(crate) headers: Option<ResponseHeaders>,
 }
 
-/// A filter's configuration.
+/// A filter's configuration. Filters with one name share a member, and the fingerprints tell that
+/// member what an update has changed. They do not cover the contents of a `rules_file`.
 pub(crate) struct Config {
     /// The member's settings, and the policy.
     pub(crate) member: proxy::Config,
@@ -112,7 +103,7 @@ pub(crate) struct Config {
     pub(crate) fingerprint: u64,
     /// A hash of the member's settings alone.
     pub(crate) settings_fingerprint: u64,
-    /// A hash of the *frame*: everything but the policy, and so also the bindings.
+    /// A hash of everything but the policy, and so also of the bindings.
     pub(crate) frame_fingerprint: u64,
 }
 

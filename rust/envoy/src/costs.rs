@@ -1,12 +1,5 @@
-//! Reads what a request costs, from the settings of a filter or a route.
-//!
-//! `hits` is charged when the request arrives. A rule with `reserve: true` instead holds
-//! `estimate`, and is charged `cost` when the request ends. Those three keys apply to all rules,
-//! and `costs` overrides them for single rules.
-//!
-//! Each key names a `Source`: a constant, or a place in the request or response, such as a header.
-//! A value that is missing or not a number does not fail the request: the caller uses a default,
-//! and this module logs a throttled warning.
+//! Reads what a request costs, from the settings of a filter or a route. A value that is missing or
+//! not a number does not fail the request: the caller uses a default.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -1,12 +1,7 @@
 //! An Envoy dynamic module: an HTTP filter that limits requests inside Envoy's worker threads.
 //!
-//! Envoy loads this crate as a shared library. The library runs a member of a Gabion cluster, which
-//! keeps its own counters and exchanges counts with other members, so Envoy needs no rate limit
-//! service. The `gabion` crate makes the decisions, and this crate translates between it and Envoy.
-//!
-//! `ffi` has the hooks that Envoy calls, and wraps Envoy's callbacks. `config` reads the YAML of a
-//! filter or a route, `members` starts and reloads the member that a filter uses, and `stream`
-//! follows one request from its headers to its end.
+//! The module runs a cluster member, so Envoy needs no rate limit service. The `gabion` crate makes
+//! the decisions, and this crate translates between it and Envoy.
 
 #![deny(unsafe_code)]
 

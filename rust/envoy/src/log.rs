@@ -1,8 +1,5 @@
-//! Sends the library's events, and panics, to Envoy's log.
-//!
-//! Gabion logs through `tracing`, but Envoy is not a Rust program and installs no subscriber. So
-//! `start` installs one when Envoy loads the module, which formats each event as a line and passes
-//! it to Envoy's logger at the same level. Lines have no time or level, because Envoy adds its own.
+//! Sends `tracing` events and panics to Envoy's log, since Envoy installs no subscriber. Lines have
+//! no time or level, because Envoy adds its own.
 
 use std::io::{self, Write};
 

@@ -1,22 +1,14 @@
 //! Starts cluster members for Envoy's filters, and keeps them running while filters come and go.
 //!
-//! A member is a running limiter, with its counters and its gossip. Envoy makes a filter for each
-//! listener, and makes it again at each configuration update. All filters with one `filter_name`
-//! share a member, so counts survive updates. `HOSTED` has each member with the list of its
-//! filters.
-//!
-//! Old and new filters run side by side, and Envoy does not say which replaces which. A filter
-//! therefore goes through these stages:
+//! Envoy makes a filter for each listener, and makes it again at each configuration update. All
+//! filters with one `filter_name` share a member, so counts survive updates. Old and new filters
+//! run side by side, and Envoy does not say which replaces which. So a filter has three stages:
 //!
 //! - It is *new* during its update, which can still fail. It is only checked for conflicts.
 //! - It is *accepted* once it has outlived that update.
-//! - It is *reached* at its first request, which shows that its listener serves. Its parsed
-//!   configuration, a *version*, then overrides older ones. Its [`Gate`] holds that request until
-//!   the member has reloaded.
+//! - It is *reached* at its first request, and its configuration then overrides older ones.
 //!
-//! Envoy's main thread registers filters here, and starts a member for the first filter of a name.
-//! Reloads and stops, which can block, are left to the keeper. Envoy may destroy a filter inside
-//! any call to it, so no lock is held during one.
+//! Envoy may destroy a filter inside any call to it, so no lock is held during such a call.
 
 mod gate;
 mod keeper;

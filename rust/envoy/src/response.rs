@@ -1,8 +1,4 @@
-//! Builds what the rate limit filter sends to a client: the rate-limit headers, or a whole denial.
-//!
-//! The headers of an admitted request are added when its response passes back through the filter. A
-//! denial is built at once, as a [`Rejection`] that the hook sends last, because Envoy may destroy
-//! the stream while it sends that.
+//! Builds what the filter sends to a client: the rate-limit headers, or a whole denial.
 
 use std::borrow::Cow;
 
@@ -15,7 +11,8 @@ use crate::ffi::{Headers, HostStream};
 /// The header that marks a denial.
 const RATE_LIMITED: &str = "x-envoy-ratelimited";
 
-/// The response to a denied request. It borrows nothing from the stream or its filter.
+/// The response to a denied request. It borrows nothing from the stream or its filter, because
+/// Envoy may destroy the stream while it sends the response.
 pub(crate) struct Rejection {
     pub(crate) status: u16,
     pub(crate) headers: Vec<(Cow<'static, str>, Vec<u8>)>,
@@ -70,7 +67,7 @@ fn is_about_limits(name: &[u8]) -> bool {
     rest.starts_with(b"ratelimit") || name == RATE_LIMITED.as_bytes()
 }
 
-/// Builds the response to a denied request. The denying rule may have a *denial* of its own, with
+/// Builds the response to a denied request. The denying rule may have a denial of its own, with
 /// further headers, a body and a content type. `families` is `None` for no rate-limit headers.
 pub(crate) fn rejection(
     host: &HostStream<'_>,

@@ -1,10 +1,4 @@
 //! Says where in a request or its response a value is found, and reads it from Envoy.
-//!
-//! A filter's configuration gives a [`Source`] for each value under `bind`, `hits`, `estimate` or
-//! `cost`, such as `{header: x-api-key}`.
-//!
-//! `off` is parsed as the empty constant, since an empty attribute counts as absent. The *standard*
-//! attributes, such as the path and the client's address, need no source.
 
 use std::borrow::Cow;
 
@@ -19,8 +13,9 @@ use crate::token_usage;
 
 type Value<'s> = Option<Cow<'s, [u8]>>;
 
+/// A value under `bind`, `hits`, `estimate` or `cost`, such as `{header: x-api-key}`.
 pub(crate) enum Source {
-    /// A constant.
+    /// A constant. `off` is the empty constant, since an empty attribute counts as absent.
     Value(String),
     /// A request header, by its name in lower case.
     Header(String),

@@ -1,9 +1,5 @@
-//! Copies the limiter's main counters to Envoy's statistics, so that requests pay nothing for them.
-//!
-//! The limiter, a cluster `Member`, counts its decisions anyway. Each filter defines the metrics
-//! when Envoy creates it, and once a second the member's newest filter reports on Envoy's main
-//! thread. The member keeps totals and Envoy's counters take increments, so each report adds the
-//! difference from the previous report.
+//! Copies the member's main counters to Envoy's statistics once a second, so that requests pay
+//! nothing for them. The member keeps totals, whereas Envoy's counters take increments.
 
 use std::collections::HashMap;
 

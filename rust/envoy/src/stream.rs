@@ -1,15 +1,4 @@
-//! Takes one request, which Envoy calls a *stream*, through the filter. Envoy's hooks call these
-//! steps:
-//!
-//! 1. `start` asks the limiter (the cluster `Member`) for a decision on the request's headers. Most
-//!    requests pass at once, and keep at most the rate-limit headers for their response.
-//! 2. `wake` continues a request that had to wait. It waits at a new filter's gate until the
-//!    member has that filter's rules, or is parked until other members answer or its turn in a
-//!    queue comes, or is delayed by a rule. The wait runs on the background thread, and `wake` on
-//!    the request's worker.
-//! 3. `respond` adds the headers, and gives the status to the rules that charge by it. For a gRPC
-//!    call the status can come later, in `on_trailers`.
-//! 4. `complete` charges the real cost, and frees the request's concurrency slots.
+//! Takes one request, which Envoy calls a stream, through the filter.
 //!
 //! A call to Envoy can run another hook before it returns. So a [`Stream`] is only ever borrowed
 //! immutably, and keeps its state in cells.
@@ -203,6 +192,8 @@ impl Stream {
         }
     }
 
+    /// Continues a request on its worker, after a wait at the gate, for other members, in a queue
+    /// or for a delay.
     pub(crate) fn wake(&self, filter: &Filter, host: &mut HostStream<'_>) -> Step {
         let Some(mut waiting) = self.waiting.take() else {
             return Step::Answered; // by Envoy, during the wait
@@ -247,7 +238,6 @@ impl Stream {
         let mut attempt = parked.map_or(Attempt::UnknownDomain, Attempt::Parked);
         settings.attempt(member, domain, is_implied, &mut attempt, host);
         match &attempt {
-            // A *plain* admission has not waited in a queue, holds nothing and has nothing to log.
             Attempt::Decided(admission) if admission.is_plain() => {
                 if let Some(families) = settings.families(false) {
                     self.headers.set(LimitHeaders::of(admission, families));
@@ -340,6 +330,7 @@ impl Stream {
         Step::Wait
     }
 
+    /// Adds the rate-limit headers, and gives the status to the rules that charge by it.
     #[inline]
     pub(crate) fn respond(&self, filter: &Filter, host: &mut HostStream<'_>) {
         // A response during a wait means that Envoy has answered by itself, so cancel the wait.
@@ -398,8 +389,7 @@ impl Stream {
         if !admitted.guard.respond(status) {
             return;
         }
-        // An *unserved* request ended with a status of 300 or more before it reached an upstream,
-        // for example because a later filter refused it.
+        // A later filter may have refused the request, for example.
         let is_unserved = status >= UNSERVED_STATUS_MIN && !host.has_reached_upstream();
         // Reads an attribute now that the response is known, for a rule's `cost` option.
         let late = |name: &str| {

@@ -1,8 +1,5 @@
-//! Reads the token counts of an LLM response, so that rules can charge a request by its tokens.
-//!
-//! Envoy's `ai_protocol_manager` filter publishes the counts as typed metadata: a protobuf message
-//! of the type `envoy.data.ai.v3.TokenUsage`. The structs here declare only the fields that those
-//! keys need. The counts are protobuf wrapper messages, so an absent count differs from 0.
+//! Reads the token counts of an LLM response, which Envoy's `ai_protocol_manager` filter publishes
+//! as typed metadata, so that rules can charge a request by its tokens.
 
 use prost::Message;
 
@@ -27,7 +24,8 @@ pub(crate) const KEYS: [&str; 10] = [
     "provider_total_tokens",
 ];
 
-/// The message `TokenUsage`. The tags are its field numbers.
+/// The fields of `envoy.data.ai.v3.TokenUsage` that the [`KEYS`] need, by their numbers. The counts
+/// are protobuf wrapper messages, so an absent count differs from 0.
 #[derive(Message)]
 struct Usage {
     #[prost(string, tag = "2")]

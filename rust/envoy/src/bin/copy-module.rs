@@ -1,9 +1,5 @@
-//! Copies Gabion's Envoy module, a shared library, into the directory that is given as the
-//! argument.
-//!
-//! This program is the entry point of the module's container image, which has no `cp`. The image
-//! runs before Envoy, for example as an init container, and copies the library that lies beside
-//! this program into a volume that Envoy's container also mounts.
+//! Copies the Envoy module from beside this program into a directory, such as a volume that Envoy's
+//! container also mounts. It is the entry point of the module's image, which has no `cp`.
 #![forbid(unsafe_code)]
 
 use std::path::Path;

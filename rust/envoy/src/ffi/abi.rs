@@ -1,5 +1,4 @@
-//! Declares the C types of Envoy's dynamic module ABI, and the *callbacks*: the functions of Envoy
-//! that this module calls.
+//! Declares the C types of Envoy's dynamic module ABI, and the callbacks that Envoy offers.
 //!
 //! The callbacks are looked up with `dlsym` instead of being linked. An Envoy that lacks a required
 //! callback thus gets an explanation instead of the dynamic linker's error, and one build can use

@@ -2,10 +2,7 @@
 //!
 //! Rules usually read several request headers, and asking Envoy for each is slow. Envoy copies the
 //! name for each lookup, and builds a hash table of all headers for the first name that it does not
-//! know. Searching one list of the headers costs much less.
-//!
-//! So the first read has Envoy write pointers to all headers into a [`Room`], an uninitialized
-//! array on the hook's stack. A request with too many headers falls back to Envoy's lookups.
+//! know. So the first read lists all headers in an array on the hook's stack, which is searched.
 
 use std::cell::Cell;
 use std::hint::cold_path;

@@ -1,9 +1,5 @@
-//! The *hooks*: the C functions that Envoy calls, which pass its events to the safe code.
-//!
-//! Envoy calls `program_init` once, and the `config` hooks on its main thread for each filter and
-//! route. For each request, or *stream*, a worker calls `http_filter_new`, the hooks for headers
-//! and trailers, `stream_complete` and `destroy`. A `scheduled` hook runs when the module has asked
-//! for it through a `Scheduler`. No hook lets a panic through, and a request whose hook panics is
+//! The hooks: the C functions that Envoy calls. The `config` hooks run on its main thread, and the
+//! hooks of a request on a worker. No hook lets a panic through, and a request whose hook panics is
 //! admitted.
 //!
 //! The `SAFETY` comments rely on these promises. Envoy passes back the pointers that the `_new`

@@ -1,12 +1,7 @@
-//! Safe wrappers of the functions that Envoy offers to a dynamic module, its *callbacks*.
+//! Safe wrappers of Envoy's callbacks.
 //!
-//! Envoy calls the module's hooks with a pointer to one of its objects, which is valid only until
-//! the hook returns. `hooks` wraps that pointer in a [`HostStream`] for a request, or a
-//! [`HostFilter`] for a filter's configuration, and the rest of the crate uses only those wrappers.
-//! A `Scheduler` may outlive its hook, and is how other threads get back onto Envoy's.
-//!
-//! The numeric constants are values of enums in Envoy's ABI. A callback that only some releases of
-//! Envoy have is optional, and its wrapper has a fallback.
+//! A pointer to one of Envoy's objects is valid only until its hook returns. Only a [`Scheduler`]
+//! may outlive the hook. The numeric constants are values of enums in Envoy's ABI.
 
 use std::borrow::Cow;
 use std::marker::PhantomData;

@@ -1,8 +1,4 @@
-//! The border with Envoy: the part of its dynamic module ABI that this module uses.
-//!
-//! All of the crate's unsafe code is here. `hooks` has the functions that Envoy calls, and `abi`
-//! declares the functions that the module calls in Envoy. `host` and `headers` wrap the latter in
-//! the safe types that are exported below.
+//! The part of Envoy's dynamic module ABI that this module uses, with all the crate's unsafe code.
 
 mod abi;
 mod headers;

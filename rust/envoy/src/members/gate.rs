@@ -2,10 +2,6 @@
 //!
 //! A member does not take a new filter's rules at once, because the filter's listener may still be
 //! warming while the old listener serves. The first request shows that the new listener serves.
-//! That request marks the gate as reached and wakes the keeper, which reloads the member and then
-//! opens the gate.
-//!
-//! A gate never closes again, and an open gate costs a request one atomic load.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -17,6 +13,7 @@ use super::keeper;
 /// After this time the requests are decided with what the member has.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
+/// A gate never closes again, and an open gate costs a request one atomic load.
 #[derive(Default)]
 pub(crate) struct Gate {
     is_open: AtomicBool,

@@ -1,15 +1,7 @@
-//! The *keeper*: the thread that makes each running member follow the configuration of its filters.
+//! The thread that makes each running member follow the configuration of its filters.
 //!
-//! Reloading or stopping a member can block, so Envoy's threads only wake the keeper, which also
-//! runs once a second. On each pass, for each member, the keeper:
-//!
-//! 1. orders by precedence the accepted filters, whose update Envoy has finished;
-//! 2. reloads the member, and restarts its admin API, if the filters call for other settings;
-//! 3. opens the gates that hold the first requests of new filters, once the member has its peers'
-//!    counts;
-//! 4. once a second, has Envoy's main thread copy the member's statistics.
-//!
-//! A member that has had no filter for a minute is stopped.
+//! Reloading or stopping a member can block, so Envoy's threads only wake this thread, which also
+//! runs once a second.
 
 use std::sync::OnceLock;
 use std::thread::{self, Thread};

@@ -1,20 +1,9 @@
-//! Combines the configurations of a member's filters into the one that the member runs.
+//! Combines the configurations of a member's filters into the configuration that the member runs.
 //!
-//! Each filter brings rules for some domains, and during an update the old and the new filters
-//! exist together.
-//!
-//! A [`Version`] is one filter's parsed configuration. Filters are ordered by precedence: those
-//! that have had a request come first, and within each group the newest comes first. Each domain
-//! has the rules of the first filter that defines it, and the first filter of all gives the
-//! member's settings. A [`Selection`] lists the versions that thus contribute. For example, if the
-//! first filter defines `api`, and the second `api` and `login`, the member takes only `login` from
-//! the second.
-//!
-//! Versions are compared by *fingerprints*, hashes of parts of their text. `fingerprint` covers the
-//! policy and the member's settings, and `settings_fingerprint` covers only those settings.
-//! `frame_fingerprint` covers the *frame*, which is everything but the policy. None of them covers
-//! the contents of a `rules_file`. Those are kept current by `edits`, which reads the files of the
-//! selected versions and the standbys again at each reload.
+//! Filters are ordered [by precedence](by_precedence). Each domain has the rules of the first
+//! filter that defines it, and the first filter of all gives the member's settings. For example, if
+//! the first filter defines `api`, and the second `api` and `login`, the member takes only `login`
+//! from the second.
 
 mod conflicts;
 mod edits;
@@ -123,19 +112,17 @@ impl Version {
     }
 }
 
-/// Orders a member's accepted filters, which are newest first, by precedence. Also returns how many
-/// have had a request.
+/// Orders a member's accepted filters, which are newest first, by precedence: the reached filters
+/// come first, and within each group the newest. Also returns how many are reached.
 ///
-/// A filter that has had a request is *reached*. Any other filter may belong to a listener that is
-/// still warming, for example while it waits for its routes, and so must not displace a reached
-/// filter. Two kinds of filter count as reached without a request. An [`unchanged`] filter succeeds
-/// a reached filter with the same text. A follower in a [`joint`] change must apply together with a
-/// reached filter, because one of the two reads an attribute that the other has changed.
+/// A filter that has had no request may belong to a listener that is still warming, for example
+/// while it waits for its routes, and so must not displace a reached filter. Two kinds of filter
+/// count as reached without a request: the [`unchanged`] successor of a reached filter, and a
+/// filter that shares a [`joint`] change with a reached filter.
 pub(super) fn by_precedence(accepted: &[Entry]) -> (Vec<Entry>, usize) {
-    // A filter's *gate* records its first request, and holds that request until the keeper has
-    // reloaded the member and opens the gates of the reached filters. A request can come at any
-    // moment, so each gate is read only once. With a second read, a filter could count as reached
-    // although its followers were not sought, and would serve without their new attributes.
+    // A request can come at any moment, so each gate is read only once. With a second read, a
+    // filter could count as reached although the filters that share its change were not sought, and
+    // would serve without their new attributes.
     let mut are_reached = Vec::from_iter(accepted.iter().map(|entry| entry.gate.is_reached()));
     let successors = unchanged::successors(accepted, &are_reached);
     let followers = joint::followers(accepted, &are_reached);
@@ -163,8 +150,8 @@ pub(super) struct Selection {
     versions: Vec<Arc<Version>>,
     /// The number of domains that take their rules from each version, by its fingerprint.
     shares: BTreeMap<u64, usize>,
-    /// The *standbys*: versions with a `rules_file` that contribute no rules now. They are kept
-    /// because they share that file with a selected version, or an edit may yet give them a domain.
+    /// The versions with a `rules_file` that contribute no rules now. They are kept because they
+    /// share that file with a selected version, or an edit may yet give them a domain.
     standbys: Vec<Arc<Version>>,
     /// The derived attributes that an outgoing filter still derives, but that a restart with only
     /// the newest filters would lack. They are listed by the fingerprint of each version of those

@@ -1,12 +1,9 @@
 //! Decides whether a new filter, or an edit of a rules file, can share a member with the others.
 //!
-//! A member has one set of settings, and one set of rules for each domain.
-//!
 //! Envoy makes the filters of an update one by one, and does not say which filter each replaces. So
 //! a difference is a conflict only between filters that are certain to run together. That is
-//! certain at Envoy's start, and for filters that declare different owners, since a filter replaces
-//! only filters of its own owner. In any other case the later filter applies, with a warning if
-//! both came together.
+//! certain at Envoy's start, and for filters that declare different owners. In any other case the
+//! later filter applies, with a warning if both came together.
 
 use std::iter::once;
 use std::sync::Arc;
@@ -60,9 +57,8 @@ fn together<'v>(new: &'v Arc<Version>, others: impl Iterator<Item = &'v Entry>) 
     Selection::of(once(new).chain(others.map(|other| &other.version)))
 }
 
-/// Checks that the filters declare their flags (switches for operators) and their derived
-/// attributes (values that a policy computes from a request) alike. That is required only at a
-/// start, because in an update the other filters may be about to change too.
+/// Checks that the filters declare their flags and their derived attributes alike. That is required
+/// only at a start, because in an update the other filters may be about to change too.
 fn check_declarations(new: &Arc<Version>, arrival: &Arrival) -> Result<(), String> {
     if !arrival.is_starting {
         return Ok(());

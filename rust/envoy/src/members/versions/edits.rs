@@ -1,10 +1,7 @@
 //! Builds a member's configuration at each reload, taking in the edits of its filters' rule files.
 //!
-//! The member calls the closure from `source` whenever it reloads. That closure holds a
-//! `Selection`: the versions whose rules apply, and the *standbys*, which have a rule file but
-//! contribute no rules now. A filter's policy is parsed once, and again only if one of its rule
-//! files has another text. The member's settings are read at each reload, so that rotated gossip
-//! keys apply.
+//! A filter's policy is parsed once, and again only if one of its rule files has another text. The
+//! member's settings are read at each reload, so that rotated gossip keys apply.
 //!
 //! Like a new filter, an edit must not take a domain from a filter of another `owner`, and must fit
 //! in the member. The edits that a reload finds are checked together, since two may be valid only

@@ -1,13 +1,8 @@
 //! Applies an update that changes a derived attribute in several filters to all of them at once.
 //!
-//! After an update, a new filter normally takes effect at its own first request, since its listener
-//! may be warming. Until then the filter is *idle*, and afterwards it is reached.
-//!
-//! But a filter's rules can read an attribute that another filter's policy *derives*, such as a
-//! plan that is looked up from an API key. Suppose that one update changes that lookup in filter A,
-//! and the rules that read the plan in filter B. If only B has had a request, B's new rules would
-//! read A's old lookup. So `by_precedence` also treats A as reached, as a *follower* in this *joint
-//! change*.
+//! Suppose that one update changes the lookup of a plan in filter A, and the rules that read the
+//! plan in filter B. If only B has had a request, B's new rules would read A's old lookup. So A is
+//! activated together with B.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +10,8 @@ use gabion::proxy::Footprint;
 
 use crate::members::Entry;
 
-/// The positions of the idle filters that share a change with a reached filter. `accepted` has the
-/// newest filter first, and `are_reached` has an entry for each filter.
+/// The positions of the filters that have had no request, but share a change with a reached filter.
+/// `accepted` has the newest filter first, and `are_reached` has an entry for each filter.
 pub(super) fn followers(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize> {
     // For each set of domains: its newest filter, and the newest that has had a request.
     let mut newest = BTreeMap::new();

@@ -1,12 +1,4 @@
-//! Chooses which filters' configurations a member runs while old and new filters exist side by
-//! side.
-//!
-//! On each pass, the keeper thread builds a `Transition` with two candidate selections:
-//!
-//! - `by_precedence` prefers the filters that have had a request, because a newer filter's listener
-//!   may still be warming. It is the one that normally runs.
-//! - `newest` is what Envoy would have after a restart. It runs if the member has no room for the
-//!   other. Conflicts within it are reported now, so that they do not first appear at the restart.
+//! Chooses which configurations a member runs while old and new filters exist side by side.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +17,10 @@ const SETTINGS_DIFFER: &str = "filters of this name have different member settin
 /// The two candidates. They are alike once every new filter has had a request.
 #[derive(Clone, Default)]
 pub(in crate::members) struct Transition {
+    /// Prefers the reached filters, and normally runs.
     by_precedence: Selection,
+    /// What Envoy would have after a restart. It runs if the member has no room for the other
+    /// candidate. Its conflicts are reported now, so that they do not first appear at the restart.
     newest: Selection,
 }
 
@@ -46,10 +41,7 @@ impl Transition {
         is_same(&self.by_precedence, &other.by_precedence) && is_same(&self.newest, &other.newest)
     }
 
-    /// The *retired* attributes: those that an outgoing filter still derives (computes from a
-    /// request) and no newest filter does. They are listed by the fingerprint, a hash of the text,
-    /// of each newest version that would take them from another policy. Such a version stops
-    /// getting them now, as it would after a restart. See [`Selection::retired`].
+    /// Works out [`Selection::retired`].
     fn retired(&self) -> BTreeMap<u64, BTreeSet<String>> {
         let names = &derived_by(&self.by_precedence) - &derived_by(&self.newest);
         let mut retired = BTreeMap::<_, BTreeSet<_>>::new();

@@ -1,22 +1,15 @@
 //! Lets the filters that an update leaves as they were serve at once.
 //!
-//! A new filter's first request normally waits for the keeper, which looks through all filters and
-//! reloads the member.
-//!
-//! An update makes all filters of a listener again, even the unchanged ones. If each of them woke
-//! the keeper, the cost of an update would grow with the square of their number. So `by_precedence`
-//! treats an unchanged filter as reached from the start. Where its first request could change the
-//! limiter's configuration, the filter waits as usual.
+//! An update makes all filters of a listener again, even the unchanged filters. If each first
+//! request woke the keeper, the cost of an update would grow with the square of their number.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::members::Entry;
 
-/// The positions of the idle filters whose first request could change nothing: a filter with the
-/// same text has had one, and no change of their domains is pending.
-///
-/// `accepted` has the filters whose update Envoy has finished, and `are_reached` has an entry for
-/// each. The *member settings* are those of the shared limiter, such as its gossip address.
+/// The positions of the filters whose first request is still to come, and could change nothing: a
+/// filter with the same text is reached, and no change of their domains is pending. `are_reached`
+/// has an entry for each filter in `accepted`.
 pub(super) fn successors(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize> {
     if !are_reached.contains(&false) {
         return Vec::new();
@@ -50,9 +43,8 @@ pub(super) fn successors(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize>
             if accepted[first].version.text_id() == entry.version.text_id() {
                 continue;
             }
-            // A *derived attribute* is a value that a policy computes from a request, and that
-            // other policies may read. So a change of one can affect the filters of other domains
-            // too.
+            // Other policies may read a derived attribute, so its change can affect the filters of
+            // other domains too.
             let footprint = accepted[first].version.footprint();
             if !footprint
                 .attributes_unlike(entry.version.footprint())
