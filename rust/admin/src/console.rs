@@ -2,8 +2,7 @@
 //!
 //! The files in `page/` are compiled in and joined into one HTML document, so the console needs no
 //! build step and no further requests for assets. Its content security policy allows only that
-//! script and style, by their hashes. The page polls [`state`] and [`traffic`], and calls
-//! [`search`] and [`shares`] on demand. Their JSON is private to the page, and may change with it.
+//! script and style, by their hashes. The JSON is private to the page, and may change with it.
 
 mod clients;
 pub(crate) mod health;

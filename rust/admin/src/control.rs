@@ -1,10 +1,4 @@
-//! Holds the results of operators' commands in one process, where decisions read them without a
-//! lock.
-//!
-//! Two commands change how requests are decided. Resetting a limiter raises its *reset generation*.
-//! That number is hashed into every key, so all the limiter's counters start again. Setting a
-//! feature flag overrides the percentage of keys for which the flag is on. Either change arrives
-//! from this member's admin API or from a peer.
+//! Holds the reset generations and flags of one process, where decisions read them without a lock.
 //!
 //! The `Registry` keeps all values under a mutex, by the hash of their name, and outlives
 //! configuration reloads. Each loaded policy gets its own `Switches`: arrays of atomic words that a
@@ -27,10 +21,11 @@ pub struct Switches {
     flags: Words,
 }
 
-/// One packed [`ControlState`] word per entry, with the limiter and flag names whose updates it receives.
+/// One packed [`ControlState`] word per entry, with the limiter and flag names whose updates it
+/// receives.
 ///
-/// `ControlState` has room for both a reset generation and a flag's percentage. A word here uses only one
-/// of the two.
+/// `ControlState` has room for both a reset generation and a flag's percentage. A word here uses
+/// only one of the two.
 #[derive(Debug)]
 struct Words {
     /// For each word, the hashed name of its limiter and that of its flag, if it has one.

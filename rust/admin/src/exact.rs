@@ -1,7 +1,4 @@
 //! Describes the rules with `pace: exact`, for the status, the metrics and explanations.
-//!
-//! The adapter publishes the keys' owners and each rule's state as JSON ([`json()`]). This module
-//! reads that back, and says whether a rule is exact at present and which member owns a key.
 
 mod snapshot;
 

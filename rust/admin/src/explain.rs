@@ -1,7 +1,5 @@
-//! Describes a previewed request as JSON: what each rule would do, and why.
-//!
-//! For each descriptor, every rule of the request's domain is listed: either as applied, with its
-//! counter and its verdict, or as skipped, with the reason.
+//! Describes a previewed request as JSON: what each rule of its domain would do, or why the rule is
+//! skipped.
 
 use std::collections::HashMap;
 

@@ -1,9 +1,7 @@
 //! Connects the keys that operators read and type with the counters in the table.
 //!
 //! The table holds only a hash of each key, which is shown as its id. A key's text, such as
-//! `user=alice`, is known only from samples, denials and commands. [`known`] gathers those texts,
-//! and [`target`] goes the other way, from a typed text to a counter. [`quota`] finds a key's
-//! limit, [`effect`] judges what a ban would do, and [`clients`] reads the bans of networks.
+//! `user=alice`, is known only from samples, denials and commands.
 
 pub(crate) mod clients;
 pub(crate) mod derived;

@@ -76,7 +76,6 @@ impl Scrape {
         }
         let summary = instance.summary();
         let rows = summary.tables.iter().map(|(_, stats)| stats.rows).sum();
-        // A *slot* is what a request in flight holds under a concurrency limit or a reservation.
         let slots = instance.slots();
         let status = summary.gossip.clone();
         let exact = ExactReport::of(instance);

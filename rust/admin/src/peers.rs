@@ -1,13 +1,8 @@
-//! Asks the other members what only they know, on behalf of an operator.
+//! Asks the other members what only they know, on behalf of an operator. spec: srv-5
 //!
-//! A survey asks every peer for its busiest keys (see [`crate::survey`]). It can also carry an
-//! [`Inquiry`]: for the peers' health, their busiest networks, their history, their totals, or
-//! their concerns about a command. Inquiry and reply are JSON, encrypted (*sealed*) under the
-//! secret with which all members hash counter keys. The driver passes them on unread. Members of
-//! different releases exchange them, so the names of variants and fields must not change.
-//!
-//! [`Replies`] decodes the answers, and keeps the reason for each answer that is missing.
-//! [`crate::api::inquiry`] is the answering side. spec: srv-5
+//! An [`Inquiry`] and its reply are JSON, encrypted (*sealed*) under the counter secret. The driver
+//! passes them on unread. Members of different releases exchange them, so the names of variants and
+//! fields must not change.
 
 pub(crate) mod concerns;
 pub(crate) mod counterparts;

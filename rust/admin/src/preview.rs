@@ -1,9 +1,7 @@
 //! Explains how a request would be decided, for every adapter. Nothing is charged or counted.
 //!
-//! Each adapter (nginx, gabiond, the library) selects rules and words its response in its own way.
-//! To serve `/explain`, it implements `Previewed` for a made-up request. The function `explain`
-//! then follows the steps of a real decision: it selects the rules, reads their counters and builds
-//! the response. It also notes why each other rule was skipped, and returns all of that as JSON.
+//! Each adapter selects rules and words its response in its own way, so it implements `Previewed`
+//! for a made-up request, and `explain` follows the steps of a real decision.
 
 use std::collections::HashMap;
 

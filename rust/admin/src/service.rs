@@ -1,8 +1,5 @@
-//! The types on which every handler of the admin API is built.
-//!
-//! [`Admin`] is what an adapter provides. [`Request`] and [`Response`] are HTTP messages that
-//! belong to no particular server. The submodules have the table of routes, access control, the
-//! parser of query strings and the error codes.
+//! The types on which every handler of the admin API is built: what an adapter provides, and HTTP
+//! messages that belong to no particular server.
 //!
 //! Several methods of `Admin` tell the handlers how an adapter's keys relate to its clients, so
 //! that they can warn of a command that would have no effect.

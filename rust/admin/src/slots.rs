@@ -1,8 +1,7 @@
 //! Reads the slots that requests in flight hold, for metrics and status.
 //!
-//! Slots are kept in a table of their own, apart from the counters. gabiond does not see requests
-//! end, so it gives its caller a lease: an id for the request's slots, which the caller releases or
-//! which expires.
+//! gabiond does not see requests end, so it gives its caller a lease: an id for the request's
+//! slots, which the caller releases or which expires.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

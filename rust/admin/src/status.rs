@@ -1,11 +1,8 @@
 //! A limiter's state as JSON: the `/snapshot` page and its parts.
 //!
-//! The snapshot has one member's totals, configuration, tables and gossip state, and then every
-//! rule. `/rules` and `/flags` reuse the parts. The fields that the command-line client reads are
-//! built as the structs of `reply`, and merged with the other fields, which are plain JSON.
-//!
-//! A policy can have thousands of rules, so they are serialized one at a time. A rule can name a
-//! client, so its description depends on the `Reader`, which says what the caller may see.
+//! The fields that the command-line client reads are built as the structs of `reply`, and merged
+//! with plain JSON. A policy can have thousands of rules, so they are serialized one at a time. A
+//! rule can name a client, so its description depends on the `Reader`.
 //!
 //! A rule has three hashes in its status. `identity` names its counters, `short` is the first 64
 //! bits of that, and `digest` lets members compare their settings of the rule.

@@ -5,9 +5,6 @@
 //! its last reset, with encrypted texts, and none of a rule that is not replicated (spec: srv-2).
 //! In nginx only one worker runs gossip, so [`encode`] and [`decode`] carry the result to the
 //! worker that serves the page.
-//!
-//! A survey can also carry an inquiry, to which each peer sends an encrypted *reply*. A gap is the
-//! reason why a peer's keys or reply are missing.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,9 +1,7 @@
 //! The `/usage` page: what one key, or every key of a lookup, has used. It charges nothing.
 //!
-//! A lookup is a list of customers with their plans, and its page, an export, is meant for
-//! invoices. So besides its rows, each page says whether it is complete, and lists its [`gaps`] if
-//! not. [`Meters`] reads the rows from the table, for the current or the previous [`period`], such
-//! as a calendar month.
+//! The page of a lookup, an export, is meant for invoices. So besides its rows, each page says
+//! whether it is complete, and lists its [`gaps`] if not.
 //!
 //! Resetting a key forgives nothing in a period that has ended. Resetting a limiter changes all its
 //! keys, so the previous period is lost, and so is the start of the current one. An export of

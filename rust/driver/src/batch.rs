@@ -1,8 +1,5 @@
-//! Buffers for gossip's UDP socket, so that one system call receives or sends many datagrams.
-//!
-//! A frame is one gossip message, and fills one datagram. The gossip loop allocates one `Inbox` and
-//! one `Batch`, and reuses them in every iteration. It fills the batch with outgoing frames and
-//! sends as many as the kernel takes. The rest stay in the batch until the socket is writable.
+//! Reusable buffers for the gossip socket, so that one system call receives or sends many
+//! datagrams. Frames that the kernel does not take stay in the batch until the socket is writable.
 
 use std::net::SocketAddr;
 

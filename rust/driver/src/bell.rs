@@ -1,11 +1,8 @@
-//! Lets other processes wake the driver.
-//!
-//! The driver normally polls the counter table for new hits. While requests are rare it *rests*: it
-//! polls far less often, and relies on the next request to wake it.
+//! Lets other processes wake the driver from a rest.
 //!
 //! In nginx, most requests are served by workers that do not run the driver. Each request records
-//! its arrival in an `Idle` in shared memory. Only the request that ends a rest rings: it writes a
-//! byte to a pipe, on which the driver's event loop waits. spec: pmp-18
+//! its arrival in shared memory, and only the request that ends a rest writes to a pipe on which
+//! the driver waits. spec: pmp-18
 
 use std::io::{self, PipeReader, PipeWriter, Write as _};
 use std::os::fd::OwnedFd;

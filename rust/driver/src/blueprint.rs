@@ -1,17 +1,4 @@
-//! The configuration of the driver, which is the thread that gossips a member's counts.
-//!
-//! An adapter (the nginx module, or the runtime of the other hosts) passes a `DriverConfig` to
-//! `spawn`. The driver keeps it as a `Blueprint`, from which its loop builds two state machines:
-//! the node runs the gossip protocol, and the pump moves counts between the node and the counter
-//! table. A panic discards both, so the blueprint outlives the loop and builds them again. A reload
-//! replaces the blueprint's rules and settings, but keeps the member's identity.
-//!
-//! Each rule is described twice, in the same order: by a `SubSpec` for the table and the pump, and
-//! by a `LimiterSpec` for the node.
-//!
-//! A member's identity has three levels. The *node id* names the member. The incarnation names one
-//! run of it, under which peers file its counts. The *session* numbers the nodes within that run,
-//! so that peers know when its sequence numbers start over.
+//! The driver's configuration, from which its loop builds the node and the pump.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -72,7 +59,8 @@ pub struct DriverConfig {
     pub control: ControlConfig,
 }
 
-/// What is needed to build a node and a pump. See `DriverConfig` for the fields.
+/// What is needed to build a node and a pump. A panic discards both, so this outlives the loop. See
+/// `DriverConfig` for the fields.
 pub(crate) struct Blueprint {
     pub(crate) bind: SocketAddr,
     pub(crate) self_addr: Option<SocketAddr>,
@@ -150,8 +138,8 @@ impl Blueprint {
     /// A new node in the current session.
     pub(crate) fn node(&self) -> Node {
         let mut node = Node::new(self.node_config(), monotonic_ns());
-        // Under `pace: strict` each member has a configured ordinal, its *place*, which selects its
-        // share of the limit. The node announces it, so that a duplicate is reported.
+        // Under `pace: strict` each member has a configured ordinal, which selects its share of the
+        // limit. The node announces it, so that a duplicate is reported.
         node.set_ordinal(
             self.rules
                 .iter()

@@ -1,13 +1,9 @@
 //! Detects the changes that can give a queued request another limit, or none.
 //!
-//! A request that waits in a rule's queue had its limit selected when it arrived. Three things can
-//! change that limit meanwhile: flags and resets, manual bans and exemptions, and the entries of
-//! lookups (lists such as customers and their plans). Each has a revision number, so the gossip
-//! loop only compares three numbers. If any differs, the loop returns the waiting requests to the
-//! proxy or server that holds them, to be decided again. spec: que-8
-//!
-//! Nothing else may cause that, because a returned request gives up its turns, and a later request
-//! at another member can take them.
+//! Flags and resets, manual bans and exemptions, and the entries of lookups each have a revision
+//! number. If one differs, the waiting requests return to the adapter, to be decided again. Nothing
+//! else may cause that, because a returned request gives up its turns, and a later request at
+//! another member can take them. spec: que-8
 
 use gabion_node::Node;
 use gabion_pump::Counters;

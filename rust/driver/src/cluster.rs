@@ -1,9 +1,7 @@
-//! Parses the cluster id that an operator configures.
+//! Parses the cluster id, so that the same text gives the same tag in every adapter.
 //!
-//! Every gossip frame carries a 32-bit *tag* that is derived from the id, and a member drops the
-//! frames with another tag. That keeps two clusters on one network from mixing their counts. The
-//! nginx module, the Envoy module and gabiond all parse the id here, so the same text gives the
-//! same tag on every member. A number that overflows is an error.
+//! A member drops the frames with another tag, which keeps two clusters on one network from mixing
+//! their counts.
 
 use std::fmt;
 

@@ -1,16 +1,8 @@
-//! Carries an operator's control commands to the gossip thread.
+//! Carries an operator's resets and flag changes to the node, and reports each change to the
+//! adapter, whether it was made on this member or on a peer.
 //!
-//! There are three commands. A key reset clears the counts of some keys. A limiter reset raises the
-//! *reset generation* (reset generation) of a limiter, which is a rule's named set of counters. The
-//! reset generation is hashed into every key, so all keys start from zero. A flag change sets a
-//! named percentage that rules can depend on. The reset generations and flags together are the
-//! `Registers`. Limiters and flags are named by 64-bit hashes of their names.
-//!
-//! The driver's handle sends a `Command`, and the gossip loop gives it to the node, which
-//! replicates it and resolves conflicts between members. `CommandCursor` then reports each change,
-//! from this member or a peer, to the adapter that decides requests. A command applies on this
-//! member before its caller gets the answer, and reset generations and flags survive a restart of
-//! the loop.
+//! A command applies on this member before its caller gets the answer. Reset generations and flags
+//! survive a restart of the loop.
 
 use std::fmt;
 

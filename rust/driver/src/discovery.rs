@@ -1,9 +1,5 @@
-//! Runs peer discovery (a list, DNS, a file or Kubernetes) for the gossip loop.
-//!
-//! The source runs in a task of its own on the gossip thread, so that a slow lookup or a panic in
-//! the task does not stop the loop, and a restart of the loop does not restart discovery. The task
-//! writes each peer set to a watch channel, from which the loop takes the latest. A reload that
-//! changes the source drops the `Discovery`, which aborts the task.
+//! Runs peer discovery in a task of its own, so that a slow lookup or a panic in the task does not
+//! stop the gossip loop, and a restart of the loop does not restart discovery.
 
 use std::future::poll_fn;
 

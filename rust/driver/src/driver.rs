@@ -1,12 +1,6 @@
 //! Starts the gossip thread, supervises its loop and provides the handle to it.
 //!
-//! Each turn of its loop moves counts between the counter table, the node and the UDP socket. The
-//! program that embeds the limiter (the adapter) calls `spawn` once, and keeps the `DriverHandle`.
-//! The handle reaches the loop in two ways: settings and status go through `Shared`, and commands
-//! that need an answer go through a channel.
-//!
-//! A panic in the loop does not reach the caller: the loop restarts with a higher *session* number,
-//! which tells the peers that the node's sequence numbers start over.
+//! A panic in the loop does not reach the caller: the loop restarts with a higher session number.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -106,8 +100,7 @@ impl DriverHandle {
     /// Resets a limiter (`gabion_rule::limiter_name`) on all members, and returns its new reset
     /// generation. It applies on this member by the time this returns.
     ///
-    /// The generation, or *reset generation*, is hashed into the limiter's keys, so raising it
-    /// starts new counters.
+    /// The reset generation is hashed into the limiter's keys, so raising it starts new counters.
     ///
     /// # Errors
     /// [`ControlError`]; nothing changed.
@@ -192,8 +185,8 @@ impl DriverHandle {
     }
 
     /// Declares that the member counts no more hits, and that no other driver follows this one.
-    /// Call it before [`DriverHandle::shutdown`], so that the peers' usage exports (reports for
-    /// billing) do not list this member's counts as missing.
+    /// Call it before [`DriverHandle::shutdown`], so that the peers' usage exports do not list this
+    /// member's counts as missing.
     pub fn stop_counting(&self) {
         // Relaxed: the loop reads it after the signal to stop, which has its own lock.
         self.shared.is_last.store(true, Ordering::Relaxed);
@@ -202,8 +195,6 @@ impl DriverHandle {
     /// Hands any leases over to the peers, then counts for up to half of `patience` (5 seconds at
     /// most), sends a leave message and ends the thread. Waits at most `patience`; returns whether
     /// the thread has ended. May be called again.
-    ///
-    /// A *lease* is what a remote caller's running request holds, such as a concurrency slot.
     pub fn shutdown(&self, patience: Duration) -> bool {
         let patience_ns = u64::try_from(patience.as_nanos()).unwrap_or(u64::MAX);
         self.shared
@@ -238,7 +229,7 @@ impl DriverHandle {
         }
     }
 
-    /// Describes the adapter to the *monitor*, which logs lasting faults of gossip. Its advice uses
+    /// Describes the adapter to the monitor, which logs lasting faults of gossip. Its advice uses
     /// the adapter's names of the settings.
     pub fn set_hosting(&self, hosting: Hosting) {
         self.shared.hosting.store(Arc::new(hosting));
@@ -291,9 +282,8 @@ impl DriverHandle {
         answered.await.ok()
     }
 
-    /// Has the driver compare the *lookups* among these attributes with those of its peers, and
-    /// report differences. A lookup is a list that maps one value to another, such as API keys to
-    /// plans.
+    /// Has the driver compare the lookups among these attributes with those of its peers, and
+    /// report differences.
     pub fn set_attributes(&self, attributes: Attributes) {
         self.shared.attributes.store(Arc::new(attributes));
     }
@@ -398,9 +388,8 @@ pub fn spawn_persistent<T: Counters + Send + Sync + 'static>(
 
 /// As `spawn_persistent`, with a `binder` that opens the sockets, which tests replace.
 ///
-/// The `Blueprint` has the settings from which each run of the loop builds its node, and
-/// `LoopState` has what survives a restart of the loop. `config.control.kept` has the reset
-/// generations and flags that the adapter already knows, which the handle shows from the start.
+/// `config.control.kept` has the reset generations and flags that the adapter already knows, which
+/// the handle shows from the start.
 pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
     config: DriverConfig,
     table: Arc<T>,

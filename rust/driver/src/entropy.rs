@@ -8,8 +8,7 @@ use crate::clock::wall_clock_ns;
 /// Numbers per system call.
 const BATCH: usize = 64;
 
-/// The incarnation (the id of one run) of a member that starts now, made of the time and random
-/// bits.
+/// The incarnation of a member that starts now, made of the time and random bits.
 ///
 /// Peers file a member's counts under its incarnation, so it must be kept for as long as the memory
 /// of the counter table.

@@ -1,15 +1,8 @@
-//! Connects the threads that serve requests with the gossip loop, for rules with `pace: exact`.
+//! Connects the threads that serve requests with the gossip loop, for `pace: exact` and concurrency
+//! limits.
 //!
-//! Under such a rule one member, the key's *owner*, must grant each request's quota. The adapter
-//! (the proxy module or server that has the request) *parks* the request: it suspends the request
-//! under a number, the *ticket*, and queues a command through [`ExactLink`].
-//!
-//! In each turn, [`Exact`] passes the commands to [`Grants`], which asks the owners through the
-//! node, and itself grants the keys that this member owns. Their decisions, the *rulings*, go to
-//! the adapter's callback with the ticket, and the adapter resumes the request.
-//!
-//! Concurrency limits use the same queues. A *slot* is what a request in flight holds under such a
-//! limit, and a *lease* is the slots of one request under an id that a caller of gabiond releases.
+//! The adapter parks a request under a ticket, and queues a command for [`Grants`], which asks the
+//! key's owner. The rulings return to the adapter's callback with that ticket.
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

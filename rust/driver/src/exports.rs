@@ -1,25 +1,13 @@
 //! Tracks what a usage export from this member may lack (spec: use-8).
 //!
-//! An export reports each customer's hits in the whole cluster, for billing, and is computed from
-//! one member's counts. It must say when it is incomplete. The gossip loop calls `Exports::observe`
-//! periodically, and publishes the result in its status, where the admin API reads it. Two things
-//! can be missing: the counts of peers, and the names of customers who have left a *lookup* (a list
-//! such as API keys and their plans). The second is tracked by `Billing`, and only reported here.
+//! A usage export must say when it is incomplete. It lacks a peer that is up or listed by
+//! discovery, unless its link is caught up and has carried a frame within 2.5 keepalives, or the
+//! peer has announced its stop (spec: use-15). A peer that has timed out and is no longer listed
+//! may still be counting behind a network partition, so it is missing for an hour too.
 //!
-//! An export lacks a peer that is up or listed by discovery, unless its link is caught up and has
-//! carried a frame within 2.5 keepalives, or the peer has announced its stop (spec: use-15). A peer
-//! that has timed out and is no longer listed may still be counting behind a network partition, so
-//! it is missing for an hour too. Such a peer has *vanished*.
-//!
-//! The node reports each peer as a `Source`, whose `SourceStanding` says whether this member has
-//! the peer's counts. A link is *caught up* once the counts that the peer already had have arrived.
-//! A peer announces its *leave* whenever its gossip shuts down, and its *stop* only if it has also
-//! handed over all its counts and will count no more.
-//!
-//! For each peer this keeps the time up to which its counts have arrived. For a rule's previous
-//! period, such as yesterday for a daily quota, a peer is missing only if it was not caught up at
-//! any time from 750 ms after the period's end. The hits that a crashed member had neither
-//! published nor saved are a gap of another kind (spec: use-16).
+//! For a rule's previous period, such as yesterday for a daily quota, a peer is missing only if it
+//! was not caught up at any time from 750 ms after the period's end. The hits that a crashed member
+//! had neither published nor saved are a gap of another kind (spec: use-16).
 // defines: use-5
 
 use std::collections::BTreeMap;

@@ -1,12 +1,5 @@
-//! Writes the gossip thread's log lines about the health of the cluster.
-//!
-//! The node does no I/O, so it returns its warnings as values, which the gossip loop passes to the
-//! `log_` functions here. The loop also calls `Warnings` periodically to look for conditions that
-//! persist: a clock offset, a peer with a different counter secret, a capacity that is used up, or
-//! peers that treat this member as departed. Each of those is logged at most once a minute.
-//!
-//! Members keep each other's counts by origin and by epoch. When an origin seems to have departed,
-//! its peers *retire* it: they *compact* its counts into a common total, and stop tracking it.
+//! Logs the health of the cluster, for the node, which does no I/O. A condition that persists is
+//! logged at most once a minute.
 
 use std::net::SocketAddr;
 
@@ -17,8 +10,7 @@ use crate::limits::{CLOCK_OFFSET_WARN_NS, WARN_EVERY_NS};
 use crate::stats::RuleName;
 use crate::view::hex;
 
-/// Logs why a member that started `waited_ns` ago may take traffic. It has *caught up* once it has
-/// the counts that its peers had before it started.
+/// Logs why a member that started `waited_ns` ago may take traffic.
 pub(crate) fn log_readiness(readiness: Readiness, waited_ns: u64) {
     let waited_ms = waited_ns / 1_000_000;
     match readiness {
@@ -42,8 +34,8 @@ pub(crate) fn log_readiness(readiness: Readiness, waited_ns: u64) {
     }
 }
 
-/// Logs that this member has taken a new incarnation (the id of one run), because its peers had
-/// taken it for departed and had compacted the counts of the old one.
+/// Logs that this member has taken a new incarnation, because its peers had taken it for departed
+/// and had compacted the counts of the old one.
 pub(crate) fn log_renewal() {
     tracing::warn!(
         event = "incarnation_renewed",
@@ -117,8 +109,8 @@ pub(crate) struct Warnings {
     clock_ns: u64,
     secret_ns: u64,
     retired_ns: u64,
-    /// The times that a peer did not answer under `pace: exact`, where one member grants each key's
-    /// quota, so that other members took over its keys.
+    /// The times that a peer did not answer under `pace: exact`, so that other members took over
+    /// its keys.
     peer_timeouts: LoggedTotal,
     /// In the order of the list in `check_capacities`.
     capacities: [LoggedTotal; 4],
@@ -148,7 +140,7 @@ impl LoggedTotal {
 
 impl Warnings {
     /// Logs the tables that were full and so have dropped counts, other than those that the node
-    /// reports itself. `pump` has the counters of the step between the node and the counter table.
+    /// reports itself.
     ///
     /// The node has room for a limited number of origins and of epochs (`shelves`). The pump keeps
     /// the local counts of keys whose rows were evicted (`bases`), and the peers' totals for an

@@ -1,16 +1,11 @@
 //! Runs a member's pump and gossip node on a background thread, over a UDP socket.
 //!
-//! A *member* is one process or nginx instance of a cluster. Its requests are decided from a local
-//! table of counters, and this crate, the *driver*, exchanges those counts with the other members.
-//! `spawn` starts the thread and returns its handle, and the module `turn` has the loop.
-//!
 //! The node is the gossip state machine, and the pump moves counts between it and the counter
 //! table. Neither does I/O, so the driver supplies the socket, timers, the cluster clock,
 //! randomness and the state file. It survives socket errors and panics. Decisions do not wait for
 //! its loop, since they share only the table, a few atomics and a wake-up signal with it.
 //!
-//! One iteration of the loop is a *turn*. The *adapter* is the program that embeds the limiter. The
-//! other terms are defined in [`gabion_node`].
+//! One iteration of the loop is a *turn*. The protocol's terms are defined in [`gabion_node`].
 #![forbid(unsafe_code)]
 
 mod address;

@@ -1,13 +1,5 @@
-//! The limits and timings of the driver, which is the thread that gossips a member's counts.
-//!
-//! The driver's loop polls the counter table for new hits, and feeds them and the datagrams of
-//! peers to the node. Each kind of work has a budget per turn, so that a flood of one kind cannot
-//! starve the others.
-//!
-//! Names with `COMMANDS` concern an operator's control commands, such as resets. Names with
-//! `STAND_IN` concern the *fallback port*, which the kernel chooses while another process holds the
-//! configured one. A starting member *catches up* by fetching the counts that its peers already
-//! have.
+//! The limits and timings of the driver. Each kind of work has a budget per turn, so that a flood
+//! of one kind cannot starve the others.
 
 /// The table's poll interval after activity.
 pub const POLL_MIN_NS: u64 = gabion_pipeline::wake::POLL_MIN_NS;
@@ -19,7 +11,7 @@ pub const TIMER_EARLY_NS: u64 = 900_000;
 /// If the next poll is due sooner than this, as in a burst, the loop blocks its thread instead of
 /// using a timer.
 pub const BURST_PAUSE_MAX_NS: u64 = 300_000;
-/// One turn (iteration of the loop) stops receiving once it has this many datagrams.
+/// One turn stops receiving once it has this many datagrams.
 pub const RECEIVES_PER_TURN: usize = 256;
 /// One turn stops sending once it has sent or dropped this many frames.
 pub const SENDS_PER_TURN: usize = 512;

@@ -1,12 +1,8 @@
 //! Compares this member's lookups with its peers', and reports the differences that last.
 //!
-//! A *lookup* is a list from a file or a URL, such as customers and their plans. Each member reads
-//! its lists by itself, so two members can give one client different limits. To notice that, they
-//! gossip a digest of each list, and the gossip loop calls `Comparison::run` periodically. Members
-//! poll their sources at different times, so a difference is logged and shown in the status only
-//! after a grace period and two polling intervals. spec: lkp-7
-//!
-//! The grace period starts again when both digests have changed.
+//! Each member reads its lists by itself, so members gossip a digest of each list. They poll their
+//! sources at different times, so a difference is reported only after a grace period and two
+//! polling intervals. The grace period starts again when both digests have changed. spec: lkp-7
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -71,8 +67,7 @@ fn digests_of(attributes: &Attributes) -> Vec<(LookupDigest, Followed<'_>)> {
 }
 
 impl Comparison {
-    /// Gives the gossip state machine (`node`) this member's digests to send, and returns the
-    /// differences that have lasted.
+    /// Gives the node this member's digests to send, and returns the differences that have lasted.
     pub(crate) fn run(
         &mut self,
         attributes: &Attributes,

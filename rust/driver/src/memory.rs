@@ -1,8 +1,5 @@
-//! Sizes the gossip state from the counter table, and computes a member's memory bound.
-//!
-//! An operator sets only the table's size, so every other capacity is derived from it. The unit is
-//! the cell: the replication state of one key in one epoch. The pump has two maps that are sized
-//! here too. spec: rep-14
+//! Computes a member's memory bound, and derives the capacities of the node and the pump from the
+//! size of the counter table, which is all that an operator sets. spec: rep-14
 
 use gabion_node::Tunables;
 use gabion_table::SubSpec;

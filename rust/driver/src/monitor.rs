@@ -1,13 +1,8 @@
 //! Tells a broken cluster from routine events.
 //!
 //! A reload, an upgrade or a rollout leaves the gossip port taken or a peer silent for a moment, so
-//! neither is an error at once. The gossip loop shows each snapshot of its status to the `Monitor`.
-//! If the port stays unavailable or a peer stays unreachable for 8 s, the monitor logs an error
-//! with a remedy, and returns the text for the status. A peer that is older than release 0.5 is an
-//! error at once. A member that finds no peer at all gets one warning.
-//!
-//! The adapter is the host of the gossip thread, such as nginx or gabiond. Each adapter has its own
-//! names for the settings, so it supplies the names that the remedies use.
+//! either is an error only after 8 s. A peer that is older than release 0.5 is an error at once. A
+//! member that finds no peer at all gets one warning.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,8 +1,5 @@
-//! Binds the gossip socket, and rebinds it with backoff after errors.
-//!
-//! The gossip loop owns one `Port`, calls `Port::ensure` in every iteration, and receives and sends
-//! through it. Requests are decided on local counts while there is no socket. A `Link` is an open
-//! socket, or a test's substitute for one.
+//! Binds the gossip socket, and rebinds it with backoff after errors. Requests are decided on local
+//! counts while there is no socket.
 //!
 //! An error of the socket replaces it. An error that concerns one peer is only counted, unless
 //! [`SEND_ERRORS_BEFORE_REBIND`] sends fail in a row. The member keeps its port across rebinds. If

@@ -1,19 +1,8 @@
-//! Gives the running gossip thread (the driver) new rules and a new counter table, for a reload.
+//! Gives the running driver new rules and a new counter table, for a reload.
 //!
-//! The thread, the socket and the gossip state all stay, so peers see no restart. The reloading
-//! thread sends requests through a [`Replacer`], and the driver's loop takes them from the
-//! [`ReloadReceiver`] between two turns.
-//!
-//! The caller copies the counts to the new table itself, in one of two ways:
-//!
-//! - It calls `pause`, copies the counts, and calls `resume`. Gossip stops meanwhile. This is the
-//!   older way, which stays because it is public API.
-//! - It calls `switch`, which moves both decisions and gossip to the new table at once. It then
-//!   copies the counts, and calls `end_copy`. Gossip goes on during the copy, so the runtime of
-//!   gabiond, the Envoy module and the library reloads this way.
-//!
-//! In the other direction, the loop reports when the table has the counts of the node, and which
-//! removed rules still have counts there.
+//! The thread, the socket and the gossip state all stay, so peers see no restart. The caller copies
+//! the counts to the new table itself: between `pause` and `resume`, which stops gossip meanwhile,
+//! or between `switch` and `end_copy`, while gossip goes on.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -3,9 +3,6 @@
 //! An event such as "this key has used 80% of its quota" has the same id at every member, so that
 //! receivers can drop duplicates. After a reset the key can cross the threshold again, which must
 //! be a new event, so the id includes the time of the reset. spec: evt-3
-//!
-//! The node replicates a reset as a *tombstone* in its log of commands. The gossip loop follows
-//! that log with a `ResetCursor`.
 
 use arc_swap::ArcSwapOption;
 use gabion_node::Node;

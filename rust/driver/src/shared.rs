@@ -1,8 +1,5 @@
-//! The state that the driver's loop and its [`crate::DriverHandle`] share.
-//!
-//! The handle stores the adapter's settings and callbacks here, and the loop stores its status.
-//! Nearly every field is an atomic or an [`ArcSwap`], so that neither thread waits for the other.
-//! This state outlives restarts of the loop.
+//! The state that the loop and its [`crate::DriverHandle`] share, which outlives restarts of the
+//! loop. Nearly every field is an atomic or an [`ArcSwap`], so that neither thread waits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
@@ -28,14 +25,13 @@ pub(crate) struct Shared {
     pub(crate) registers: ArcSwap<Registers>,
     /// What the messages about lasting faults must know of the adapter.
     pub(crate) hosting: ArcSwap<Hosting>,
-    /// The policy's attributes. The loop compares their *lookups* (lists such as API keys and their
-    /// plans) with those of the peers.
+    /// The policy's attributes. The loop compares their lookups with those of the peers.
     pub(crate) attributes: ArcSwap<Attributes>,
     /// The hashes of the rules whose updates may wait longer under heavy load.
     pub(crate) deferrable: ArcSwap<BTreeSet<u64>>,
     /// The lookups whose entries have differed at a peer for some time.
     pub(crate) lookup_differences: ArcSwap<Vec<LookupDifference>>,
-    /// What a usage export (each customer's hits, for billing) from this member may lack.
+    /// What a usage export from this member may lack.
     pub(crate) exports: ArcSwapOption<ExportStatus>,
     /// The largest limit that any key has had under each limiter, if that exceeds the limiter's
     /// own. The map's keys are the limiters' ids in hexadecimal.

@@ -1,8 +1,7 @@
 //! Passes the status of the driver to other threads, such as the admin API's.
 //!
 //! Building a snapshot is most of an idle driver's work, and few snapshots are read. So the driver
-//! publishes them rarely by itself. A reader who finds an old snapshot sets a flag, wakes the
-//! driver and waits briefly on a condition variable for the next snapshot.
+//! publishes them rarely, unless a reader asks.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};

@@ -1,9 +1,5 @@
-//! The member's UDP socket: binding, buffer sizes, batched I/O, dual-stack address mapping and
-//! error classification. Retries are in [`crate::port`].
-//!
-//! The gossip loop sees the socket only through the traits `Binder` and `Link`, so that tests can
-//! make binding, receiving and sending fail. No call blocks: the loop tries an operation, and waits
-//! for readiness after `WouldBlock`.
+//! The member's non-blocking UDP socket: binding, buffer sizes, batched I/O, dual-stack address
+//! mapping and error classification. Retries are in [`crate::port`].
 
 use std::future::Future;
 use std::io;

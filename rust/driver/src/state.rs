@@ -1,16 +1,11 @@
 //! The state file: a member's counts, resets, bans and flags on disk, so that they survive a
 //! restart of all members.
 //!
-//! The driver holds the counts of this member and of its peers, each under its origin: the run of
-//! the member that counted the hits. A count only rises, so merging a count twice changes nothing.
-//!
 //! The file acts as a peer. It holds every count that the member replicates, by origin, and is
 //! merged by maximum, so it can be loaded at any time and any number of times (spec: state-1). A
 //! member without gossip runs the driver without a socket, only to keep the file.
 //!
-//! One thread, the [`worker`], does all disk I/O. It exchanges small batches with the driver's loop
-//! through [`access`] and [`transfer`]. `format` has the bytes, which `docs/spec/storage.md`
-//! specifies, and [`store`] the file operations.
+//! One thread, the [`worker`], does all disk I/O.
 
 mod access;
 mod expiry;

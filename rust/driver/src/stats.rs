@@ -1,8 +1,4 @@
-//! The counters and the status snapshot of the driver.
-//!
-//! The driver's loop owns the node and the pump, which moves counts between the node and the
-//! counter table. Other threads cannot read those, so the loop copies their state into a
-//! `DriverSnapshot`, from which metrics and status pages are made.
+//! The driver's counters, and the snapshot of the loop's state that other threads can read.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

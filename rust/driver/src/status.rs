@@ -1,14 +1,8 @@
 //! The driver's status as types: the `gossip` object of `/snapshot` and of nginx's `gabion_status`.
 //!
-//! Readers get these structs. Only nginx passes them as JSON, because one worker runs gossip and
-//! posts its status for the others.
-//!
 //! The command line can read the status of another release, so a missing field takes its default
 //! and an unknown field is ignored. Ids and digests are 16 hexadecimal digits, since JSON numbers
-//! would round them. `docs/reference/status.md` describes the fields for users.
-//!
-//! Members do not exchange their rules, only two hashes of each. The *short identity* names a
-//! rule's counters, and the digest covers its limit.
+//! would round them.
 
 use std::collections::BTreeMap;
 
@@ -200,7 +194,7 @@ pub struct PeerStatus {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UnknownRule {
-    /// The short identity of its counters.
+    /// The short identity, which names its counters.
     pub short: String,
     /// The digest of its limit.
     pub digest: String,
@@ -238,7 +232,7 @@ pub struct LookupDifference {
     pub for_s: u64,
 }
 
-/// What a usage export (each customer's hits, for billing) from this member may lack.
+/// What a usage export from this member may lack.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ExportStatus {

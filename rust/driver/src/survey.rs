@@ -1,10 +1,6 @@
 //! Runs *surveys*: asks the peers for their busiest keys, and answers their questions. Each member
 //! samples only its own requests, and nothing is sent unless an operator looks.
 //!
-//! The admin API is the caller. It sends a `Caller` to the gossip thread, whose loop runs
-//! `Surveyor::turn` in each iteration. The `node` parameters are the gossip state machine, which
-//! only carries the messages.
-//!
 //! A survey asks every peer for the keys of one rule or of all. A peer is asked for at most 255
 //! keys, and at most 2,048 divided by the number of peers, but at least 16. The asker adds up the
 //! hits of each key and keeps the 255 busiest, to which the admin API adds the member's own
@@ -17,7 +13,7 @@
 //!
 //! A survey can also carry an *inquiry*, a further question such as a search of the peers' history.
 //! Its bytes are opaque here, and only the admin API at each end reads them. A question gets an
-//! *answer* of keys, and an inquiry gets a *reply*, which [`desk`] has made (spec: srv-5).
+//! *answer* of keys, and an inquiry gets a *reply* (spec: srv-5).
 // defines: srv-1, srv-3
 
 mod desk;

@@ -1,28 +1,9 @@
 //! The event loop of the driver.
 //!
-//! The loop does the I/O for two state machines. The node runs the gossip protocol. The pump polls
-//! the counter table for this member's new hits, gives them to the node, and writes the peers'
-//! totals back to the table. The adapter, such as the nginx module or gabiond, decides requests
-//! from that table on other threads.
-//!
 //! A turn executes the operator's commands, receives datagrams, runs the pump, serves the state
 //! file, exact limits and surveys, runs the node's timers and sends frames. Each step has a fixed
 //! budget, so that none starves the others. Socket errors do not end the loop, and frames that do
 //! not fit in the kernel's buffer are kept until they do.
-//!
-//! Several steps serve features that live in other modules:
-//!
-//! - A *command* resets keys or a limiter, or sets a *flag*, a percentage that rules can depend on.
-//! - Under an *exact* limit, or in a queue, a request waits until the member that owns its key
-//!   grants it.
-//! - A *survey* asks the peers for their busiest keys.
-//! - A *lookup* is a list such as customers and their plans, and an *export* reports each
-//!   customer's usage for billing.
-//! - The *state thread* loads and saves counts, through closures (*jobs*) that the loop runs on the
-//!   node.
-//!
-//! The submodules have the other methods of `Loop`: `wait` sleeps between turns, `peers` follows
-//! discovery, `reload` adopts new rules, `status` publishes health, and `leave` ends the loop.
 
 mod leave;
 mod peers;
@@ -446,9 +427,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         if let Some(idle) = self.shared.waker.idle() {
             self.rest.start_poll(idle, now.mono_ns);
         }
-        // A member is *retired* if its peers took it for departed and compacted its counts. The
-        // pump then gives it a new incarnation, the id of one run under which peers file its
-        // counts.
+        // The pump gives a new incarnation to a member that its peers have retired.
         let was_retired = self.node.is_retired();
         let turn = self.pump.turn(&**self.table, &mut self.node, now);
         if was_retired && !self.node.is_retired() {

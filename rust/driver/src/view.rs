@@ -1,10 +1,5 @@
-//! Renders the driver's status as the `gossip` object of gabiond's `/snapshot` and nginx's
-//! `gabion_status`. See `docs/reference/status.md`.
-//!
-//! The gossip thread publishes a `DriverSnapshot`. This module converts it to the structs of
-//! `crate::status`, which define the JSON. A rule's *bound* is the number of hits that the cluster
-//! may currently admit beyond its limit. Bounds are shown with their rules, so they are rendered
-//! apart from the `gossip` object.
+//! Converts a `DriverSnapshot` to the status that `docs/reference/status.md` describes. Bounds are
+//! shown with their rules, so they are rendered apart from the `gossip` object.
 
 use gabion_discovery::HealthView;
 use gabion_node::{PeerView, RuleBound};

@@ -1,12 +1,7 @@
-//! Lets requests wake the driver, so that it need not poll often.
+//! Lets requests wake the driver, so that it need not poll the counter table often.
 //!
-//! The driver finds new hits by polling the counter table, and peers do not know of a hit until
-//! then. Each request is reported to a `HitWaker`, which wakes the driver early in two cases:
-//!
-//! - The hits since the last poll have spent the [`Allowance`], which is the share of their keys'
-//!   remaining quota that may go unreported. spec: pmp-8
-//! - The driver *rests*, which means that it has suspended frequent polling because requests are
-//!   rare. An `Idle` records that, and tells the first request to *rouse* the driver.
+//! A request wakes the driver if it ends a rest, or if the hits since the last poll have spent the
+//! [`Allowance`]. spec: pmp-8
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;

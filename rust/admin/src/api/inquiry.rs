@@ -1,7 +1,5 @@
-//! Answers the inquiry of a peer: a question that another member asks on behalf of its operator.
-//!
-//! The `peers` module has the asking side and the types of the messages. Answering needs the
-//! handlers' view of this member, so it is filed here, above them. spec: srv-5
+//! Answers the inquiries of peers. That needs the handlers' view of this member, so it is filed
+//! above them, apart from the asking side in `peers`. spec: srv-5
 
 use std::collections::BTreeSet;
 

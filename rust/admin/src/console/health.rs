@@ -1,9 +1,7 @@
 //! The console's verdict: what is wrong in the cluster, and what to do about it.
 //!
-//! Each `of_…` method of [`Findings`] checks one subject and adds its messages. The verdict covers
-//! every member: each peer reports what is wrong with its rules, reloads, lookups, state file,
-//! event delivery, exact rules, clock and links ([`own`]), and [`findings`] merges those reports
-//! with this member's.
+//! Each peer reports what is wrong with its rules, reloads, lookups, state file, event delivery,
+//! exact rules, clock and links, so the verdict covers every member.
 //!
 //! Members also report their [`totals`] of requests that were not counted and of counts that were
 //! not shared. The console's script shows a total as a fault if it has risen in the last minute. It

@@ -3,9 +3,6 @@
 //! The answer is a pair. Its first part is an object with the cluster's health, keys, networks and
 //! flags. Its second part has one compact array for each rule, and is written rule by rule, because
 //! there can be thousands.
-//!
-//! Before this runs, the adapter has asked the peers for their busiest keys and their health, and
-//! `Survey` has the answers.
 
 use gabion_observe::history::rule_id;
 use gabion_rule::RuleIdx;

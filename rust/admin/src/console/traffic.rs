@@ -1,10 +1,8 @@
 //! The `ui/traffic` route: the chart of the whole cluster, with the sums of each rule and member.
 //!
-//! Each member records only its own requests. The adapter therefore sends the `span` of a request
-//! to the peers, in a survey. `page` then adds their replies to this member's own, step by step. A
-//! *step* is one interval of the chart, and its *marks* are the numbers of bans and reloads in it.
-//! Peers that did not reply are listed with the reason, so that the page can say that the chart is
-//! incomplete.
+//! Each member records only its own requests, so the peers' replies to a survey are added step by
+//! step. Peers that did not reply are listed with the reason, so that the page can say that the
+//! chart is incomplete.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,8 +4,6 @@
 //! If several listed networks contain an address, the longest prefix decides. If a request's client
 //! is banned by an operator and its key is exempt, or the other way round, the ban wins.
 //! spec: ban-17
-//!
-//! [`crate::writes::client`] gives and lifts the bans and exemptions.
 
 use std::cmp::Reverse;
 use std::net::IpAddr;

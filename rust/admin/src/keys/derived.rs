@@ -1,9 +1,7 @@
 //! Follows derived attributes from a value that an operator has typed.
 //!
-//! A policy can derive an attribute from another, and a rule can count by the result. For example,
-//! a lookup maps an API key to its organisation, and a *capture* takes a part of a value. The
-//! operator often knows only the input. These functions find the keys that the input leads to, for
-//! the console's search, the history and `/explain`.
+//! A rule can count by a derived attribute, such as the organisation of an API key, while the
+//! operator often knows only the input.
 
 use gabion_rule::attributes::Derivation;
 use gabion_rule::lists::list_of;

@@ -2,9 +2,7 @@
 //!
 //! The counter table has only hashes, so texts such as `user=alice` come from four sources: this
 //! member's samples of busy keys, the keys that any member has denied or banned, manual bans and
-//! exemptions, and a survey, in which the peers report their busiest keys. [`Listed`] reads the
-//! sources once for a request, and [`Listed::keys`] merges them into one [`Known`] for each key of
-//! a rule.
+//! exemptions, and a survey, in which the peers report their busiest keys.
 //!
 //! A text can be missing, cut short or masked. It then ends in `#` and the key's id. So it still
 //! names exactly one counter, and [`find`] accepts it in a command.

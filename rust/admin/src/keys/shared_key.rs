@@ -1,9 +1,8 @@
 //! Names a counter that many values share by their pattern.
 //!
-//! A part of a rule's key can be `shared`, so that all values that match its pattern use one
-//! counter. The text that is stored for that counter comes from a single request, such as
-//! `user=p-17`. Showing that text would blame one client for the hits of all, so lists and the
-//! answers to commands show `user=p-*` instead.
+//! The text that is stored for a `shared` counter comes from a single request, such as `user=p-17`.
+//! Showing that text would blame one client for the hits of all, so lists and the answers to
+//! commands show `user=p-*` instead.
 
 use gabion_rule::{DescriptorPattern, Rule, ValuePattern};
 

@@ -10,8 +10,6 @@
 //! A value that no request can have is refused (see [`mistake`]). So is a ban under a rule that is
 //! disabled, has `mode: deny`, or has conditions that follow from the key and exclude it (see
 //! [`super::effect`]). A dry run takes the ban, and the answer says that it denies nothing.
-//!
-//! This module supplies the spellings and finds mistakes; the module `target` chooses among them.
 // defines: ban-20
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

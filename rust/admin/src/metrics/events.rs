@@ -1,7 +1,5 @@
-//! The metrics that show whether events reach their receiver.
-//!
-//! A member logs each event, and can also post it to an HTTP receiver. Events wait in bounded
-//! buffers, so they can be dropped.
+//! The metrics that show whether events reach their receiver. Events wait in bounded buffers, so
+//! they can be dropped.
 
 use std::fmt;
 

@@ -1,9 +1,7 @@
 //! Gossip metrics, from the driver's status.
 //!
-//! Every family is exported even without gossip, so that alerts can rely on it. [`write()`] has the
-//! gauges and the most useful counters, which get families of their own. [`events`] exports every
-//! other counter of the node, the pump and the driver by its name, so that a new counter needs no
-//! change here.
+//! Every family is exported even without gossip, so that alerts can rely on it. A counter without a
+//! family of its own is exported by its name, so that a new counter needs no change here.
 
 use std::collections::BTreeMap;
 use std::fmt;

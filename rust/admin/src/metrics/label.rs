@@ -1,7 +1,5 @@
-//! Shortens names so that the values of Prometheus labels have a bounded length.
-//!
-//! The names of rules and the values of descriptors can be very long. Cutting them alone could give
-//! two series the same labels, so a shortened name ends in a hash of the whole name.
+//! Shortens the values of Prometheus labels to a bounded length. Cutting names alone could give two
+//! series the same labels, so a shortened name ends in a hash of the whole name.
 
 use gabion_observe::sampling::text::{FNV_START, fnv1a};
 

@@ -1,7 +1,5 @@
-//! The metrics that show whether a member's lookups are loaded and up to date.
-//!
-//! A lookup's list can come from a file or a URL, of which each member keeps a copy. A missing or
-//! stale copy gives clients the wrong limits, so each such lookup has gauges to alert on.
+//! The metrics that show whether a member's lookups are loaded and up to date. A missing or stale
+//! list gives clients the wrong limits, so each list has gauges to alert on.
 
 use std::fmt;
 

@@ -1,8 +1,7 @@
 //! Writes metric families with prometheus-client.
 //!
 //! Gabion keeps its own counters, and reads them at each scrape. So it registers no long-lived
-//! metrics with that library, and uses only its encoders for the two text formats. `Page` wraps the
-//! encoder, so that writing a whole family takes one call.
+//! metrics with that library, and uses only its encoders for the two text formats.
 
 use std::fmt;
 

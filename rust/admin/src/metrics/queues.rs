@@ -1,9 +1,5 @@
-//! The metrics of rules with a queue.
-//!
-//! Such a rule lets a request wait for quota or for a free concurrency slot, instead of denying it
-//! at once. The metrics show how many requests wait at this member, how their waits ended, and how
-//! long they took. Rules beyond the cap on series share one series, so `Queues` can add up several
-//! queues.
+//! The metrics of rules with a queue. Rules beyond the cap on series share one series, so `Queues`
+//! can add up several queues.
 
 use std::fmt;
 

@@ -1,8 +1,5 @@
-//! Metrics per rule.
-//!
-//! A policy can have thousands of rules, so only the first rules have their own series, and the
-//! rest are summed into one. [`gather`] reads every value at the time of the scrape, and the
-//! `write` functions render them later. Families of features that no rule uses are left out.
+//! Metrics per rule. A policy can have thousands of rules, so only the first rules have their own
+//! series, and the rest are summed into one. Families of features that no rule uses are left out.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,10 +1,7 @@
 //! The pages `/rules`, `/keys`, `/denied`, `/bans` and `/exemptions`.
 //!
-//! `/rules` lists the rules with their statistics. The others share one handler, [`keys`], and
-//! differ in the [`Listing`] that picks and orders each rule's keys. Denials and bans are
-//! replicated, so any member has them all. Each member finds its busiest keys by sampling its own
-//! requests, and does not replicate them. So before `/keys` is answered, the adapter asks the peers
-//! in a survey, for which [`question`] says what to ask.
+//! Denials and bans are replicated, so any member has them all. Samples of the busiest keys are
+//! not, so `/keys` needs a survey of the peers.
 
 use std::cmp::Reverse;
 

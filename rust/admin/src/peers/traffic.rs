@@ -1,7 +1,5 @@
-//! One member's part of the console's chart, and how it is made to fit a reply.
-//!
-//! The chart shows requests over time, in equal intervals called *steps*. The member that serves
-//! the console asks each peer for its `Traffic`, in a survey, and adds the replies up.
+//! One member's part of the console's chart, which shows requests in equal intervals called
+//! *steps*.
 //!
 //! The replies to a survey share a fixed number of bytes, so in a large cluster a member merges
 //! neighbouring steps. The asker spreads them out again, which blurs the chart but keeps its

@@ -1,9 +1,7 @@
 //! Writes the rows of a `/usage` page as they are read, so that an export holds only its text.
 //!
-//! A page can have tens of thousands of rows, and keeping them as values would take far more memory
-//! than their text. The fields around the rows, such as whether the page is complete, are known
-//! only at the end. So `Body` collects the rows as JSON or CSV, and puts the head in front of them
-//! last.
+//! A page can have tens of thousands of rows, which would take far more memory as values. The
+//! fields around the rows are known only at the end, so the head is put in front of them last.
 
 use serde_json::json;
 

@@ -1,14 +1,13 @@
 //! Lists the usage of every key of a lookup, and of the keys that have left it, page by page.
 //!
-//! An export is meant for invoices, and reads the table. It has a row for each key of the lookup
-//! and each rule that counts by those keys alone. A key that the rule's conditions exclude has a
-//! row only if it has usage. Keys that share a counter, as an organisation's API keys do, have one
-//! row in the previous period, so that an invoice has no count twice. `used` is that of the period,
-//! and the other fields have their current values.
+//! An export has a row for each key of the lookup and each rule that counts by those keys alone. A
+//! key that the rule's conditions exclude has a row only if it has usage. Keys that share a
+//! counter, as an organisation's API keys do, have one row in the previous period, so that an
+//! invoice has no count twice. `used` is that of the period, and the other fields have their
+//! current values.
 //!
-//! The table holds only hashes, so the export starts from names: [`customers`] gives the present
-//! and former keys (spec: use-7), and [`counters`] hashes each into its counters. [`audit`] then
-//! looks for usage that no name has led to.
+//! The table holds only hashes, so the export starts from the present and former keys
+//! (spec: use-7), and [`audit`] then looks for usage that no key has led to.
 // defines: use-2
 
 mod audit;

@@ -1,18 +1,14 @@
-//! Says what a page of usage may lack, so that nobody invoices from incomplete counts.
-//!
-//! A *gap* is one reason for doubt, with a message for the operator. The page calls an `of_…`
-//! method of [`Gaps`] for each rule and each lookup that it shows, and each method adds the gaps
-//! that it finds. [`Gaps::finish`] adds the member's and its peers' gaps. A page without gaps is
-//! complete.
+//! Says what a page of usage may lack, so that nobody invoices from incomplete counts. A *gap* is
+//! one reason for doubt, and a page without gaps is complete.
 //!
 //! The evidence comes from the table, which records lost counts (spec: use-6), from the gossip
 //! thread's status, which lists the peers that are behind (spec: use-5), and from the history. The
 //! history has each rule's *coverage*, which is the time since when it has been counted, and its
 //! *lapses*, which are times whose hits may be missing.
 //!
-//! A rule with a fixed or calendar window has *periods*. Lost hits are a gap in any period. A reset
-//! or a change of the rule is a gap only in the previous period, which is what gets invoiced: the
-//! running usage is exact from that moment on, and `counted_since` says so.
+//! Lost hits are a gap in any period. A reset or a change of the rule is a gap only in the previous
+//! period, which is what gets invoiced: the running usage is exact from that moment on, and
+//! `counted_since` says so.
 
 use std::ops::Range;
 

@@ -19,7 +19,7 @@
 //! gabiond and the library see only the headers among their entries, to which forward auth adds up
 //! to four short ones.
 //!
-//! [`gabion_observe::history`] keeps each kind of address in a hash table of 1,024 slots, where a
+//! [`gabion_observe::history`] keeps each kind of address in a hash table of 1,024 entries, where a
 //! new address replaces the old. After a reload of nginx, the first sample discards the earlier
 //! samples. The member asks its peers before it acts, so their trusted and sampled proxies count
 //! too.

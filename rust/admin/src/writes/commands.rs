@@ -1,12 +1,7 @@
 //! Control commands: resetting a limiter and setting a feature flag.
 //!
-//! Resetting a limiter raises its reset generation, a number that is hashed into each of its keys,
-//! so all its counters start again. Setting a flag overrides the percentage of keys for which the
-//! flag is on.
-//!
-//! It checks the name against the policy, carries the command out and emits an event. If the member
-//! has a driver, the command goes through it so as to be replicated and saved. Otherwise the
-//! command is written straight to the `Store` that decisions read.
+//! If the member has a driver, a command goes through it so as to be replicated and saved.
+//! Otherwise the command is written straight to the `Store` that decisions read.
 
 use gabion_driver::{ControlError, DriverHandle};
 use gabion_node::Reach;

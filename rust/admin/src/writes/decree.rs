@@ -1,8 +1,5 @@
 //! What the `ban` and `exempt` routes share, whether they are about a key or a client.
 //!
-//! A [`Decree`] is the parsed command: its kind, its duration and its reason. It also words the
-//! command's event and the first part of its answer, which says how far the change reaches.
-//!
 //! To *lift* a ban or an exemption is to end it early, which is stored and replicated as a ban or
 //! an exemption of length 0.
 

@@ -1,8 +1,7 @@
 //! The `/reset` route: clears all counters of a limiter, or the counters of one key.
 //!
-//! Resetting a limiter raises its reset generation. That number is hashed into every key, so all
-//! keys start afresh. Resetting one key clears its rows in the counter table, and then lifts its
-//! bans. If the member has a driver, that clears the rows, so that the peers clear theirs too.
+//! Resetting one key clears its rows in the counter table, and then lifts its bans. If the member
+//! has a driver, that clears the rows, so that the peers clear theirs too.
 
 use gabion_admit::period::Periods;
 use gabion_observe::events::{self, Event};

@@ -1,13 +1,8 @@
-//! Lets the thread that reads and writes the state file use the gossip thread's node, the state
-//! machine that holds all replicated counts.
+//! Lets the state thread use the node, which the gossip loop owns.
 //!
-//! The gossip loop owns the node, and must not wait for a disk. So the state thread sends it short
-//! closures, called *jobs*, through an `Access`, and blocks for each result. The loop runs at most
-//! one job in each iteration, through `Jobs`. When the loop ends, it gives the node to the state
-//! thread, which then runs the jobs of the last save itself.
-//!
-//! A loop that restarts after a panic has a new node, and makes a new connection with
-//! `StateLink::connect`.
+//! The loop must not wait for a disk. So the state thread sends it short closures, called *jobs*,
+//! and blocks for each result. The loop runs at most one job in each turn. When the loop ends, it
+//! gives the node to the state thread, which runs the jobs of the last save itself.
 
 use std::io;
 use std::sync::mpsc;
@@ -37,8 +32,8 @@ pub(super) struct Moment {
     pub(super) wall_ns: u64,
 }
 
-/// The state of the *pump*, which moves counts between the counter table and the node. A save reads
-/// the node, so this says whether the save has the table's latest hits.
+/// The state of the pump. A save reads the node, so this says whether the save has the table's
+/// latest hits.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PumpState {
     /// The pump is in its first pass over the table, so the node lacks the rows that it has yet to
@@ -82,8 +77,7 @@ impl StateLink {
     /// Announces a new node. The file is merged into it before it is saved.
     ///
     /// Until then the node is marked as restoring, so that it compacts no counts of departed
-    /// members. A *standalone* member has no cluster, so its node need not wait for peers to do
-    /// that.
+    /// members. A standalone member has no cluster, so its node need not wait for peers to do that.
     pub(crate) fn connect(&self, node: &mut Node) -> Jobs {
         node.set_restoring(true);
         if self.persistence.standalone {

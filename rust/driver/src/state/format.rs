@@ -1,13 +1,11 @@
-//! Encodes and decodes version 1 of the state file, which keeps a member's counts through a
-//! restart. `docs/spec/storage.md` has the exact bytes. spec: state-2
+//! Encodes and decodes version 1 of the state file, whose exact bytes are in
+//! `docs/spec/storage.md`. spec: state-2
 //!
 //! A file has these parts, with little-endian integers:
 //!
 //! 1. A `Header`.
-//! 2. Records that each start with a tag byte: counts, tombstones (records of what was deleted,
-//!    such as a key's reset), reset generations of whole rules, and flags (named
-//!    percentages that rules can depend on). They are read and written in batches, so that a large
-//!    file is never in memory as a whole.
+//! 2. Records that each start with a tag byte: counts, tombstones, reset generations and flags.
+//!    They are read and written in batches, so that a large file is never in memory as a whole.
 //! 3. An end tag, at which release 0.2 stops reading.
 //! 4. The `Trailer`, whose records later releases have added. Each release stops at the first tag
 //!    that it does not know, so the file stays readable after a rollback.
@@ -38,8 +36,7 @@ const FLAG: u8 = 3;
 const TOMBSTONES: u8 = 4;
 /// The bans and exemptions of keys that an operator has set.
 const MANUAL: u8 = 5;
-/// What usage exports must know about the past, such as the *former* keys of a lookup, which is a
-/// list such as customers and their plans.
+/// What usage exports must know about the past, such as the former keys of a lookup.
 const FORMER: u8 = 6;
 /// The bans and exemptions of whole clients, and the reasons that operators gave. Release 0.3 does
 /// not read these, so they are apart from `MANUAL`.
@@ -91,7 +88,7 @@ pub(super) struct Header {
     fingerprint: [u8; 12],
     /// That secret if the member generated it itself, and otherwise zeros.
     secret: [u8; 16],
-    /// The writer's incarnation, which is the id of one run of a member.
+    /// The writer's incarnation.
     pub(super) writer: u64,
     /// The cluster time of the save, in nanoseconds since 1970.
     pub(super) written_ns: u64,

@@ -1,8 +1,5 @@
 //! Carries counts over a reload of nginx when there is no state file, or it cannot be saved.
 //!
-//! In nginx one worker, the *leader*, runs gossip. Its node, holds each member's counts in the
-//! worker's private memory.
-//!
 //! The counts of departed members exist only in nodes, and in nginx a reload replaces the node. A
 //! reload of all members at once would therefore lose them. So on Linux, the old node is written in
 //! the state file's format to an anonymous file in memory, which the master process holds. The next

@@ -1,9 +1,5 @@
-//! The load progress and the metrics of the state file, which keeps counts through a restart.
-//!
-//! The thread that reads and writes the file updates this status. Start-up waits on it before
-//! serving requests, and the metrics pages read it. In nginx those readers are other processes, so
-//! the status is an array of 64-bit words that can live in shared memory (a *zone*). `Word` names
-//! the elements.
+//! The load progress and the metrics of the state file. In nginx other processes read them, so they
+//! are an array of 64-bit words that can live in shared memory.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,16 +1,13 @@
-//! File-system operations on the state file, which keeps a member's counts through a restart.
-//!
-//! The state thread calls these functions, and does the encoding itself. A crash must leave either
-//! the old file or the new one, and several processes may share the file. So it has these
-//! companions:
+//! File-system operations on the state file. A crash must leave either the old file or the new one,
+//! and several processes may share the file. So it has these companions:
 //!
 //! - `FILE.tmp` receives each save, and is then renamed into place.
 //! - `FILE.lock` excludes other writers, and records when a save has failed.
 //! - `FILE.recovery` and `FILE.recovery2` receive the saves while `FILE` cannot be loaded, so that
 //!   a damaged or foreign file is not overwritten.
 //! - `FILE.run-` and two numbers marks a process that uses the file; see [`super::runs`].
-//! - `FILE.old1` and so on are files that were written under another *counter secret*, the secret
-//!   with which keys are hashed, and so match no client.
+//! - `FILE.old1` and so on are files that were written under another counter secret, and so
+//!   match no client.
 
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
 use std::io::{self, BufReader};

@@ -1,11 +1,7 @@
 //! Loads a state file into the node, and saves the node to a file.
 //!
-//! These functions run on the state thread, while the node stays with the gossip loop. Each
-//! `node.call` sends the loop a closure, a *job*, and waits for its result. Counts move in batches,
-//! so gossip goes on during a large load or save.
-//!
-//! A *tombstone* records that counts were deleted, for example by a key's reset, so that they do
-//! not come back from a peer or a file. Its position among the counts therefore matters.
+//! Counts move in batches, so gossip goes on during a large load or save. A tombstone keeps deleted
+//! counts from coming back, so its position among the counts matters.
 
 use std::fs::File;
 use std::io::{self, BufReader, Seek as _, SeekFrom};

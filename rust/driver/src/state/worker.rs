@@ -1,20 +1,11 @@
-//! The state thread, which loads the state file and saves it, so that counts survive a restart.
-//!
-//! The counts are in the node, which this thread reaches through short calls to the gossip loop.
-//! The pump is the step of that loop that moves counts between the node and the counter table. The
-//! thread merges the file into each new node, and saves that node. Without a state file, it runs
-//! [`super::handoff`] instead, which carries counts over a reload in memory.
+//! The state thread, which merges the state file into each new node, and saves that node.
 //!
 //! A save happens after each load, once the pump has made its first pass over the table. After that
 //! it happens at each interval, reload and shutdown, if anything has changed. A key reset waits for
 //! the next interval like a hit, and SIGKILL loses the hits since the start of the last completed
 //! save. The thread takes about 2,048 counts from the loop per turn, and [`store::replace`] makes
-//! the save atomic. In nginx one worker, the *leader*, runs gossip. A save by a leader that has
-//! been replaced lacks the latest hits, so it does not advance
-//! `gabion_state_file_saved_timestamp_seconds`.
-//!
-//! A default file is saved only if that is [`worth`] it, and [`crashes`] has what a start learns of
-//! the run before it.
+//! the save atomic. A save by an nginx leader that has been replaced lacks the latest hits, so it
+//! does not advance `gabion_state_file_saved_timestamp_seconds`.
 //!
 //! Several processes may share a file, so a save first locks it and merges what the others have
 //! saved (spec: state-6).
@@ -71,8 +62,8 @@ const SECOND_NS: u64 = 1_000_000_000;
 
 /// Starts the thread. The receiver disconnects after the last save.
 ///
-/// `cluster` is the cluster's tag, and `incarnation` is the id of this run of the member, which
-/// files name as their *writer*. A *standalone* member has no cluster, and writes the tag 0.
+/// `cluster` is the cluster's tag, and files name `incarnation` as their writer. A standalone
+/// member has no cluster, and writes the tag 0.
 pub(crate) fn start(
     persistence: Persistence,
     cluster: u32,

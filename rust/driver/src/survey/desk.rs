@@ -1,16 +1,9 @@
-//! Answers the *inquiries* of peers: questions from another member's admin API, such as a search of
-//! this member's history.
-//!
-//! Gossip carries an inquiry and its reply as opaque bytes, and the host's `Responder` makes the
-//! reply. The gossip loop passes each inquiry to `Desk::take`, and calls `Desk::turn` in every
-//! iteration.
+//! Replies to the inquiries of peers.
 //!
 //! A reply can take long to make, and the gossip thread must not wait. So inquiries queue here, and
 //! are answered one at a time on a thread that exists only meanwhile. The asker repeats an inquiry
 //! until its reply is complete, so the latest replies are kept. An empty reply means that this
 //! member cannot answer. spec: srv-5
-//!
-//! All replies to one survey have about 30,000 bytes together, and each may have at least 200.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

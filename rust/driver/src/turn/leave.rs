@@ -1,12 +1,5 @@
-//! How the loop ends without losing counts.
-//!
-//! Hits that no peer has yet would vanish with this member, so [`Loop::hand_over`] keeps gossiping
-//! until the peers have acknowledged them, or the time that the shutdown allows is up.
-//! [`Loop::flush`] then sends the last frames, and is also used before a pause for a reload.
-//!
-//! A *lease* is what a request in flight holds under a concurrency limit in gabiond. A peer must
-//! take it over, since the caller releases it later. Under `pace: exact` this member is also the
-//! *owner* of some keys, and grants their quota to the others. `grants` has the state of both.
+//! Ends the loop without losing counts. Hits that no peer has yet would vanish with this member,
+//! and a lease must pass to a peer, since its caller releases it later.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

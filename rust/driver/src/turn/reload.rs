@@ -1,8 +1,4 @@
-//! Carries out a reload of the rules on the gossip thread, between two iterations of its loop.
-//!
-//! The reloading thread sends the requests through a `Replacer`. It either pauses the loop while it
-//! copies the counts to a new table, or has the loop switch tables at once and reports the end of
-//! the copy later.
+//! Carries out a reload of the rules on the gossip thread, between two turns.
 //!
 //! A reload gives rules new indexes. The pump carries its state and the node's over to them.
 //! Whatever else names a rule by its index, such as a queued key reset, is renumbered here.

@@ -2,10 +2,7 @@
 //! publishes readiness and the status.
 //!
 //! The review runs every 200 ms, or less often with very many rules. A snapshot of the status costs
-//! more, so the review takes one only if a reader waits, or once a second for the *monitor*, which
-//! logs lasting faults of gossip.
-//!
-//! A usage *export* reports each customer's hits for billing, and must say what it may lack.
+//! more, so the review takes one only if a reader waits, or once a second for the monitor.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};

@@ -1,15 +1,8 @@
-//! Sleeps between the turns of the gossip loop.
+//! Sleeps between turns, until the next poll of the table, a deadline of the node or new work.
 //!
-//! The loop's pump finds new hits by polling the counter table. The loop sleeps until the next poll
-//! or the next deadline of the node, unless a datagram or another thread ends the sleep. There are
-//! two special cases:
-//!
-//! - While requests are rare, the loop *rests*: it polls far less often, and the next request wakes
-//!   it.
-//! - In a burst of hits the next poll is due too soon for tokio's timers, which count whole
-//!   milliseconds, so the thread blocks instead. It does not block while requests may be waiting
-//!   for it under an exact limit, where a request needs a grant from its key's owner, because
-//!   nothing could wake it.
+//! In a burst of hits the next poll is due too soon for tokio's timers, which count whole
+//! milliseconds, so the thread blocks instead. It does not block while requests may be waiting for
+//! a grant under an exact limit, because nothing could wake it.
 
 use std::pin::pin;
 use std::time::Duration;

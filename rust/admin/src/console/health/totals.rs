@@ -1,9 +1,7 @@
 //! Running totals of failures, for the console's verdict on the cluster's health.
 //!
-//! They count requests that could not be decided, counts that gossip could not share, evicted keys
-//! and dropped events. Each member reports its totals by name (`own`), and the member that serves
-//! the console words them all (`of_cluster`). A total alone may be from long ago, so the console's
-//! script compares its refreshes, and shows only the totals that have risen lately.
+//! A total alone may be from long ago, so the console's script compares its refreshes, and shows
+//! only the totals that have risen lately.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,7 @@
 //! The customers of a usage export: the keys of a lookup, and the values that they have had.
 //!
 //! A customer who has left the list, or changed plans, may still have usage in the period. Members
-//! therefore record the entries that requests have used, which are called names (spec: use-7). A
-//! [`Column`] joins one lookup's present entries with those former entries. [`Customers`] has the
-//! column of the exported lookup, and the columns of the other lookups that follow from its keys.
+//! therefore record the entries that requests have used, which are called names (spec: use-7).
 
 use std::cell::OnceCell;
 use std::cmp::Reverse;
