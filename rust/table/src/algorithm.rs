@@ -1,16 +1,5 @@
-//! Storage dispatch: how each algorithm lays out, starts, charges, exports and expires a row.
-//!
-//! This is the only module of the crate that names the variants of [`Plan`]. Probing, claiming,
-//! eviction and the dirty bitmap work on any row, and call these methods for the rest.
-//!
-//! A row has two key words and a head, followed by a ring of local counts and then the remote
-//! totals, one word per epoch. A window's head holds its current epoch and local count. A token
-//! bucket's head holds its theoretical arrival time (TAT), at which it is full again. Members
-//! *replay* a token bucket from the times of its hits (see `bucket`).
-//!
-//! A `Plan` is a rule's algorithm with its limit.
-//!
-//! Words of another generation than the head's read as empty.
+//! How each algorithm lays out, starts, charges, exports and expires a row. This is the only module
+//! of the crate that names the variants of [`Plan`].
 
 use crate::Table;
 use crate::carry::OldRow;
@@ -80,9 +69,8 @@ pub(crate) fn rows_per_key(plan: &Plan) -> u64 {
 /// How far ahead of now a head still counts, in epochs for a window and in ticks for a token
 /// bucket. A head further ahead was written before the clock stepped back. spec: adm-23
 ///
-/// A *tick* is the unit of a token bucket's clock. Its TAT may be ahead by the largest debt, plus
-/// `HEAD_AHEAD_NS` for a caller that stalled. The second term is capped at 2^44 ticks, a quarter of
-/// the TAT's 46-bit range.
+/// A token bucket's TAT may be ahead by the largest debt, plus `HEAD_AHEAD_NS` for a caller that
+/// stalled. The second term is capped at 2^44 ticks, a quarter of the TAT's 46-bit range.
 fn ahead_max(plan: &Plan) -> i64 {
     let max = match plan {
         Plan::Window(w) => HEAD_AHEAD_NS

@@ -1,6 +1,5 @@
-//! Rows of token buckets, which record when local hits happened. The driver replays the hits of all
-//! members, and merges the resulting debt (tokens spent and not yet refilled) back into the row.
-//! Hits are grouped by interval of time.
+//! Rows of token buckets. They record when local hits happened, so that the driver can replay the
+//! hits of all members, and merge the resulting debt back into the row.
 //!
 //! ```text
 //! head     the theoretical arrival time (TAT)
@@ -10,15 +9,8 @@
 //! ```
 //!
 //! A worker only adds to the TAT and to its local hits. The driver only raises the TAT to the
-//! replayed debt, and never adds to it, so no hit counts twice. The words after the head carry the
-//! row's generation and their interval, and an interval uses the word of its parity.
-//!
-//! The TAT is the time at which the bucket is full again, in the plan's *ticks*, so the debt is the
-//! TAT minus now. One hit is `1 << tick_shift` ticks.
-//!
-//! `still_alive` and `same_owner` check that the row still serves the same key. The plan's epoch is
-//! the length of an interval, its *depth* is its burst in ticks, and `NARROW` is the format of
-//! every token bucket's head.
+//! replayed debt, and never adds to it, so no hit counts twice. An interval is one epoch of the
+//! plan, and uses the word of its parity.
 
 mod plans;
 

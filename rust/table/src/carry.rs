@@ -1,26 +1,13 @@
 //! Migrates counters to a new table, whose rules, order or size may differ, as after a reload.
 //!
-//! Each key has a row of atomic words. Its head word has the current count, and a generation that
-//! rises with each reuse.
-//!
-//! The new table inherits from a *predecessor* the rules that have the same counter identity. A
-//! claim in the new table then looks the key up in the old one, and so does a lookup that misses.
-//! The old row's words, including the head's own bucket, are copied under the new generation while
-//! the row is pending, before its key is written. The key is thus never seen without its counts,
-//! and they are copied only once. A window keeps its epochs and counts. A token bucket keeps its
-//! debt, converted to ticks of the new rate and rounded up.
-//!
-//! Meanwhile one caller walks the old table and claims a row for every unexpired key. Exhausted
-//! keys (those without quota) go first, and keep the mark of a recent denial. After that the
-//! predecessor is no longer consulted, and can be dropped.
+//! The new table inherits the rules that have the same counter identity. A claim or a missed lookup
+//! then copies the key's old row while the new row is pending, before its key is written. The key
+//! is thus never seen without its counts, and they are copied only once. A window keeps its epochs
+//! and counts, and a token bucket its debt. Meanwhile one caller claims a row for every unexpired
+//! key. Exhausted keys go first, and keep the mark of a recent denial.
 //!
 //! No hit is lost or counted twice, provided that the old table is no longer charged. nginx's old
 //! workers do charge it meanwhile, and `changes` then completes the copy.
-//!
-//! A token bucket's head has its *TAT*, the time in *ticks* at which it is full again. A fixed
-//! window also keeps its *previous period*, the count of its last epoch, for usage exports. A row's
-//! `Worth` is `dead` if nothing in it counts any more, and *spent* if it has no previous period
-//! either.
 // defines: adm-31
 
 mod changes;

@@ -1,21 +1,6 @@
-//! Charges hits to a row with a compare-and-swap (CAS) on its head, retried if another worker
-//! changes the head first. A window that enters a new epoch saves its old count beforehand, and a
-//! token bucket updates its replicated count afterwards.
-//!
-//! This is the general path for windows and token buckets; `fast` handles the common cases.
-//!
-//! The head is the word of a row that holds its generation, and either a window's epoch and local
-//! count or a token bucket's theoretical arrival time (TAT). When a CAS fails, the new head shows
-//! whether the row still serves the same key (`same_owner`). If so, the charge starts again from
-//! that head. If not, the function returns `None`, and the caller looks the key up again.
-//!
-//! A window's `closed` is the number of earlier epochs that still count, and the row's ring holds
-//! their counts.
-//!
-//! A `View` is a window's row as read: the epoch to count in, the hits that count, and the head's
-//! age in epochs. A head is *void* if it is implausibly far ahead, because the clock stepped back.
-//!
-//! `planted` is true only when the model checker injects a bug.
+//! The general path of a charge: a compare-and-swap (CAS) on the row's head. After a failed CAS,
+//! the charge starts again from the new head if the row still serves the same key. Otherwise it
+//! returns `None`, and the caller looks the key up again.
 
 use crate::Table;
 use crate::layout::{HEAD, RING, Sub};
@@ -49,7 +34,7 @@ pub(crate) struct RowOp {
     /// Overrides the rule's limit.
     pub(crate) limit: Option<u32>,
     pub(crate) act: Act,
-    /// Skips the check of this member's *share*, the part of the limit that it may admit by itself.
+    /// Skips the check of this member's share.
     pub(crate) ignores_shares: bool,
 }
 
@@ -218,9 +203,9 @@ impl<M: Mem> Table<M> {
     /// Saves the head's count in the ring before the head moves to another epoch. Returns `Err`
     /// with the current head if that has changed.
     ///
-    /// The *ring* has a word for each closed bucket, at the index epoch mod its length. Ring words
-    /// only increase, so workers that close the same bucket can race. The count of a void head (one
-    /// implausibly far in the future) is discarded instead. spec: adm-6
+    /// The ring has a word for each closed bucket, at the index epoch mod its length. Ring words
+    /// only increase, so workers that close the same bucket can race. The count of a void head is
+    /// discarded instead. spec: adm-6
     #[cold]
     #[inline(never)]
     fn close(

@@ -1,11 +1,6 @@
 //! The lock-free protocol by which a key claims a row, such that a key never has two live rows.
 //!
-//! The table is a set-associative cache that threads or processes share. A key may use the *lines*
-//! of two or three *sets*, and its row of counts takes one or more 64-byte lines there. A claim
-//! runs when a lookup misses, and several workers may then claim for the same key at once.
-//!
-//! A row's head word holds its state and its generation, which rises with each reuse. Its *tag* is
-//! a fingerprint of its key, which lookups search first. A claim has four steps:
+//! A claim has four steps:
 //!
 //! 1. Set the head to *pending* with the next generation, by compare-and-swap (see `seize`). Clear
 //!    the words whose shortened generation has wrapped, since they would look current.
@@ -17,16 +12,9 @@
 //! Two claimers of one key cannot both miss each other, because each publishes before its fence and
 //! searches after it.
 //!
-//! A claimer may die at any step. A pending row is *complete* once both key words have its
-//! generation, and any worker that claims the same key then finishes it. A pending row whose
-//! timestamp is 2 s off may be taken over under a new generation.
-//!
-//! A `Sub` describes the rows of one rule, a `Spot` is a row with its head as last read, and a
-//! `Lookup` has a key's sets and fingerprint. A `Claimant` says on whose behalf a row is claimed,
-//! which limits what it may evict. After a reload, a key's *ancestor* is its row in the previous
-//! table, whose counts the new row inherits.
-//!
-//! `planted` is true only when the model checker injects a bug.
+//! A claimer may die at any step. Once both key words of a pending row have its generation, any
+//! worker that claims the same key finishes the row. A pending row whose timestamp is 2 s off may
+//! be taken over under a new generation.
 // defines: adm-25
 
 use crate::Table;
@@ -233,8 +221,8 @@ impl<M: Mem> Table<M> {
         let ancestor = self.ancestor(sub, key);
         let live = sub.first_head(ancestor.as_ref(), fresh, now_ns);
         if self.mem.cas(base + HEAD, spot.head, live).is_ok() {
-            // The driver (the gossip thread) may not have sent the counts that came from the
-            // previous table, so the row is marked for replication.
+            // The driver may not have sent the counts that came from the previous table, so the row
+            // is marked for replication.
             if ancestor.is_some() {
                 self.mark_dirty(spot.line_index);
             }

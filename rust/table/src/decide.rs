@@ -1,7 +1,5 @@
-//! Decides a request against one or more counters. This is the table's entry point for requests.
-//!
-//! A request is a list of [`Charge`]s, one per rule and key. It is decided in two phases, so that a
-//! request that one rule denies uses no quota of the others:
+//! Decides a request's [`Charge`]s in two phases, so that a request that one rule denies uses no
+//! quota of the others:
 //!
 //! 1. Charges to the same counter are merged, and all counters are read. If any enforced counter
 //!    would overflow, the one with the longest wait denies the request, and only overdrafts (costs
@@ -15,19 +13,6 @@
 //! verdict that enforcement would give. A charge of 0 hits only reads: it neither claims a row nor
 //! marks one dirty. A cost above the limit or the burst is denied and, without overdraft, changes
 //! nothing.
-//!
-//! Common requests take the paths in `fast`, and `decide_many` handles all the rest.
-//!
-//! The table is a set-associative cache, and a key *claims* a row on its first hit. A lookup first
-//! compares *tags*, the fingerprints of the keys in a set. The *front* is a small group of sets
-//! that keys fill first. To *fail open* is to admit a charge uncounted.
-//!
-//! Three fields of a `Charge` matter below:
-//!
-//! - `merged` has the hits to reserve, including those of later charges to the same counter. It is
-//!   `None` once the charge needs no more work.
-//! - `peek` has hits that must fit but are not charged, for a rule that charges after the response.
-//! - `tag` is the caller's id for the charge, by which a decision names it.
 // defines: adm-11, adm-18, adm-19, adm-20, adm-21
 
 use std::cmp::Reverse;

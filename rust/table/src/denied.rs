@@ -1,19 +1,10 @@
-//! A lock-free table of the keys that were denied recently or are banned, here or at peers.
-//! Requests look up bans in it, and the admin API lists it.
+//! A lock-free table of the keys that were denied recently or are banned, here or at peers. It is
+//! independent of the rules, so it outlives reloads. A key is listed while it is banned, and for
+//! ten minutes after its last denial.
 //!
-//! It is independent of the rules, so it outlives reloads. A key is stored with its *scope*, a hash
-//! that names its rule's counters. A key's row holds its denials, its latest ban, its *strikes*
-//! (the denials that count towards a ban), and its *sealed* (encrypted) text. A key is listed while
-//! it is banned, and for ten minutes after its last denial.
-//!
-//! There are 4,096 sets of 16 rows, or *ways*, and a key may use two sets. Rules with `ban` have 12
-//! ways of their own, so the denials of other rules displace nothing that a ban depends on. Each
-//! row has a *tag*, a hash of its scope and key. A writer claims a row by a compare-and-swap of the
-//! tag.
-//!
-//! A ban is one `Dated` word, with its start and its length, and strikes have the same form.
-//! `credible` ignores such a word if it starts implausibly far in the future. The driver sends the
-//! rows that are marked in two bitmaps to peers.
+//! There are 4,096 sets of 16 rows, and a key may use two sets. Rules with `ban` have 12 ways of
+//! their own, so the denials of other rules displace nothing that a ban depends on. A writer claims
+//! a row by a compare-and-swap of its tag.
 //!
 //! ```text
 //! header   8 words
@@ -81,9 +72,10 @@ const AT_ROWS: usize = AT_TAGS + ROWS;
 
 // The words of a row. `BAN` and the strikes are stored XOR the tag, so that a compare-and-swap
 // fails if the row has gone to another key since it was read.
-/// The latest ban, or the reset that ended it.
+/// The latest ban, or the reset that ended it: its start, and its length in seconds.
 const BAN: usize = 0;
-/// The strikes at this member. `REMOTE_STRIKES` has those at all peers.
+/// The strikes at this member: the time of the first, and their number. `REMOTE_STRIKES` has those
+/// at all peers.
 const STRIKES: usize = 1;
 const REMOTE_STRIKES: usize = 2;
 /// The time of the latest denial at any member; 0 if there was none.
@@ -93,7 +85,7 @@ const COUNT: usize = 4;
 const REMOTE_COUNT: usize = 5;
 /// The limit in the lower half, and the length of the rule's ban in the upper.
 const SETTINGS: usize = 6;
-/// A byte for the length, then the sealed text.
+/// A byte for the length, then the key's *sealed* (encrypted) text.
 const TEXT: usize = 7;
 const TEXT_WORDS: usize = (SEALED_BYTES_MAX + 1) / 8;
 const SCOPE: usize = TEXT + TEXT_WORDS;
@@ -104,7 +96,7 @@ const ROW_WORDS: usize = SCOPE + 3;
 /// Set in a tag while its row is being written.
 const PENDING: u64 = 1;
 
-/// A key of a rule.
+/// A key with its *scope*, the hash that names its rule's counters.
 pub type Subject = (Scope, Key);
 
 /// The table, in memory that threads or processes can share.
@@ -303,8 +295,8 @@ impl DeniedKeys {
         row
     }
 
-    /// Sets a bit for the driver (the gossip thread), which clears the bit before it reads the
-    /// rows. Both sides use SeqCst, so one of them sees the other's write.
+    /// Sets a bit for the driver, which clears the bit before it reads the rows. Both sides use
+    /// SeqCst, so one of them sees the other's write.
     fn raise(&self, at: usize, bit: u64) {
         if self.0.load_seq(at) & bit == 0 {
             self.0.fetch_or(at, bit);

@@ -1,10 +1,7 @@
-//! The dirty bitmap, which tells the driver (the gossip thread) which rows have local hits to
-//! replicate, and the export of those rows' counts.
+//! The dirty bitmap, which tells the driver which rows have local hits to replicate.
 //!
-//! The bitmap has two levels, so that a drain skips clean memory. Level 0 has a bit per row, and
-//! level 1 a bit per word of level 0. Row 4,291 is bit 3 of level-0 word 67, and that word is bit 3
-//! of level-1 word 1. In the code, `low` is the number of a level-0 word and `high` that of a
-//! level-1 word.
+//! It has two levels, so that a drain skips clean memory. Row 4,291 is bit 3 of level-0 (`low`)
+//! word 67, and that word is bit 3 of level-1 (`high`) word 1.
 //!
 //! A worker changes the row and then checks the bit; the driver clears the bit and then reads the
 //! row. Both use SeqCst, so if a worker finds the bit still set, the driver that clears it sees

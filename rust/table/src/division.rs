@@ -1,21 +1,10 @@
 //! Divides a full pool between rules, by deciding whose rows a new key may evict.
 //!
-//! All rules share one pool of 64-byte lines. When a key's sets are full, it evicts from the rule
-//! with the most lines, if that rule holds over an eighth more than the key's rule would. An
-//! *exhausted* row has no quota left, so evicting it would unblock its key. Another rule's
-//! exhausted row is evicted only if that rule holds 16 times as much, or more than 82% of the pool.
-//! A key flood can thus neither unblock the keys of a smaller rule nor starve another rule.
-//!
-//! Rules that hold quotas have a higher [`Priority`], and are protected further. Such a rule keeps
-//! its rows until it passes 82%, and takes hardly used rows from rules of lower priority to get
-//! there. Up to half of the pool, it takes any row from such a rule that has more than half. spec:
-//! use-4
-//!
-//! A row is *hardly used* (`is_slight`) if it is not exhausted, and has at most two local hits or
-//! less than an eighth of its limit.
-//!
-//! In the code, `taker` is the rule of the new key and `owner` the rule of the row that it might
-//! evict. `owned` is the lines that `owner` holds, and `wanted` the lines that `taker` would hold.
+//! When a key's sets are full, it evicts from the rule with the most lines, if that rule holds over
+//! an eighth more than the key's rule would. Another rule's exhausted row is evicted only if that
+//! rule holds 16 times as much, or more than 82% of the pool. A key flood can thus neither unblock
+//! the keys of a smaller rule nor starve another rule. [`Priority`] describes how rules that hold
+//! quotas are protected further. spec: use-4
 // defines: adm-35
 
 use gabion_admit::period::Priority;
@@ -41,8 +30,8 @@ fn is_over_half(lines: u64, sub: &Sub) -> bool {
     lines * 2 > sub.pool.line_count() as u64
 }
 
-/// Whether a rule that holds `owned` lines yields a row to one of higher priority, which would hold
-/// `wanted`.
+/// Whether a rule that holds `owned` lines yields a row to a rule of higher priority, which would
+/// hold `wanted`.
 fn yields(owner: &Sub, owned: u64, wanted: u64, worth: &Worth) -> bool {
     if worth.is_slight() {
         owned > owner.pool.line_count() as u64 / SPARED_DIVISOR && !is_hoard(wanted, owner)
@@ -71,9 +60,9 @@ impl<M: Mem> Table<M> {
         self.held(sub) * sub.lines as u64
     }
 
-    /// How strongly `taker` should prefer to evict a row of `owner`; `None` when it may not.
-    /// `evict` calls this for each row of another rule in the new key's sets, and prefers the
-    /// greatest weight.
+    /// How strongly `taker`, the rule of a new key, should prefer to evict a row of `owner`; `None`
+    /// when it may not. `evict` calls this for each row of another rule in the new key's sets, and
+    /// prefers the greatest weight.
     pub(crate) fn weight(&self, taker: &Sub, owner: &Sub, worth: &Worth) -> Option<u64> {
         let wanted = self.lines_of(taker) + taker.lines as u64;
         let owned = self.lines_of(owner);

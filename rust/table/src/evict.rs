@@ -1,34 +1,17 @@
-//! Chooses the line for a new key, evicting another row if need be.
+//! Chooses the line for a new key, evicting another row if need be. The key takes the line of least
+//! [`Cost`] in its sets. Among equals the last row examined is evicted, so that a flood churns
+//! through one row per set.
 //!
-//! The table is a set-associative cache that all rules share, and `claim` calls `choose` when a
-//! lookup misses. An *exhausted* row has no quota left. The *front* is a small group of sets that
-//! keys fill first, so that few keys touch few pages.
-//!
-//! A key may use two *sets* of 16 lines, and in a private table a third in the front. Each line
-//! gets a [`Cost`], and the key takes the first that is available of:
-//!
-//! 1. its own freed row, which still has its tag, or else the set's first free line;
-//! 2. an expired row, or an abandoned claim;
-//! 3. a row of a rule that holds more of the pool or has a lower priority (see `division`);
-//! 4. the lowest-ranked row of its own rule (see `worth`).
-//!
-//! If step 3 would cost another long quota a customer, a hardly used row of the key's own rule goes
-//! first.
-//!
-//! The last step needs the key to have been seen before, unless it costs at least an eighth of the
-//! limit. That filter is the *doorkeeper*: each set remembers two fingerprints for an epoch, so a
-//! flood of keys that each come once evicts nothing. Among equals the last row examined is evicted,
-//! so that a flood churns through one row per set. The statistics count the evicted local hits, and
-//! the hits that were admitted without a row.
+//! To evict a row of its own rule, a key must have been seen before, unless it costs at least an
+//! eighth of the limit. That filter is the *doorkeeper*: each set remembers two fingerprints for an
+//! epoch, so a flood of keys that each come once evicts nothing. The statistics count the evicted
+//! local hits, and the hits that were admitted without a row.
 //!
 //! `cardinality` caps a rule at 125% of that many rows, rounded up to a multiple of 16, and
 //! reserves nothing. A token bucket with tiers may hold twice as many, although a table is refused
 //! only if it has no space for half of those. At the cap, a new key first evicts the lowest-ranked
 //! of up to 96 sampled rows of its rule, subject to the doorkeeper. Concurrent claims can exceed
 //! the cap by one row each.
-//!
-//! A fixed window also keeps its *previous period*, the count of its last epoch, for usage exports.
-//! A *quota* is a rule above the lowest [`Priority`](gabion_admit::period::Priority).
 // defines: adm-28, adm-36
 
 use std::cmp::Reverse;
@@ -360,8 +343,6 @@ impl<M: Mem> Table<M> {
     fn price<'t>(&self, sub: &Sub, row: Row<'t>, now_ns: u64) -> (Evictee<'t>, Cost) {
         let worth = self.worth(row.sub, row.sub.format, row.spot, now_ns);
         let line_index = row.spot.line_index;
-        // A `dead` row has no hits that still count. It is *spent* if it has no previous period
-        // either.
         let cost = if worth.dead && !has_previous_quota(row.sub, &worth) {
             if worth.is_spent() && self.can_free(row.sub, row.spot, now_ns) {
                 Cost::Nothing

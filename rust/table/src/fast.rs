@@ -1,23 +1,6 @@
 //! Fast paths for the common case: an enforced charge on a fixed window whose row is in the current
-//! epoch, or on a token bucket that has a row. They take the same steps as `charge`,
-//! without the rare cases. Anything else falls back to the general path, with nothing charged.
-//!
-//! `decide` tries these paths first. Windows that divide their limit among the members (`strict`)
-//! always take the general path.
-//!
-//! A [`Spot`] is a row with its head as last read: the word that holds the row's generation, and a
-//! window's epoch and local count or a token bucket's theoretical arrival time (TAT). Each path
-//! finds the row (`probe_live`), computes the new head (`fit`), and installs it with one
-//! compare-and-swap (`commit`). `decide_fixed` does all three for a single fixed window, and can
-//! also deny.
-//!
-//! A head is [`NARROW`], with a 24-bit count, or [`WIDE`], with 8 more bits of the count elsewhere
-//! in the word. `planted` is true only when the model checker injects a bug.
-//!
-//! The words after the head start at `RING`, and each carries the row's generation and its own
-//! epoch. The generation rises whenever the row is given to another key, so a word of another
-//! generation reads as 0. After a charge, `mark_reserved` flags the row for the gossip thread.
-//! After a denial, `mark_denied` protects the row from eviction.
+//! epoch, or on a token bucket that has a row. They take the same steps as `charge`. Anything else,
+//! including `pace: strict`, falls back to the general path, with nothing charged.
 
 use std::hint::cold_path;
 
@@ -181,7 +164,7 @@ impl<M: Mem> Table<M> {
         let mut ranks = [u64::MAX; FEW];
         // A bit for each rule so far. Two charges of one rule may be to the same row, and only the
         // general path merges them. Rules that merely share a bit go there too. So do dry runs and
-        // overdrafts (costs already spent), which are charged even if they do not fit.
+        // overdrafts, which are charged even if they do not fit.
         let mut rules = 0u64;
         for (i, charge) in charges.iter_mut().enumerate() {
             let bit = 1 << (charge.rule % 64);
@@ -345,10 +328,8 @@ impl<M: Mem> Table<M> {
 
     /// The live row of `key`.
     ///
-    /// A key hashes (`Mix`) to two *sets* of 16 rows, and each set has a line of *tags*, the
-    /// fingerprints of its keys. A table that one process owns adds a third set in its *front*, a
-    /// small region that keys fill first. The row is nearly always the first with the key's
-    /// fingerprint in the likeliest set, so only that row is checked inline.
+    /// The row is nearly always the first with the key's fingerprint in the likeliest set, so only
+    /// that row is checked inline.
     #[inline(always)]
     fn probe_live(&self, sub: &Sub, key: Key) -> Option<Spot> {
         let mix = Mix::of(sub, key);

@@ -1,13 +1,8 @@
-//! Exports and removes one key's counts, for the driver, the thread that replicates counts.
+//! Exports and removes one key's counts.
 //!
-//! Replicated counts only grow, so an operator's reset of a key cannot be applied by subtraction in
-//! the table. The driver instead exports the key's local counts, frees its row, and rebuilds the
-//! row from the replicated counts that remain. It does the same when the member takes a new
-//! incarnation (the identity under which it replicates).
-//!
-//! A key's row has a head word with its state and a generation, which rises with each reuse. The
-//! row's other words count only under that generation, so one write to the head frees the whole
-//! row.
+//! Replicated counts only grow, so a reset cannot be applied by subtraction. The driver instead
+//! exports the key's local counts, frees its row, and rebuilds the row from the replicated counts
+//! that remain. It does the same when the member takes a new incarnation.
 
 use gabion_rule::{Key, RuleIdx};
 
@@ -42,7 +37,7 @@ impl<M: Mem> Table<M> {
         let sub = self.sub(rule)?;
         let lookup = Lookup::of(sub, key);
         let live = self.find_live(sub, &lookup, key, now_ns);
-        // A row that is still being claimed (taken for this key) is not live, but is the key's row.
+        // A row that is still being claimed is not live, but is the key's row.
         let spot = live.or_else(|| self.find(sub, sub.format, &lookup, key))?;
         self.export(spot.line_index, now_ns, f);
         Some(self.read(rule, key, now_ns).used)

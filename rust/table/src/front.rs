@@ -1,15 +1,9 @@
 //! The *front* of a private table: a sixteenth of its sets, which keys fill first.
 //!
-//! The counter table is a set-associative cache: a key hashes to two *sets* of 16 lines, and each
-//! set has a line of *tags* (fingerprints). A *private* table belongs to one process, and a
-//! *shared* one is in memory that several processes map. A `Sub` describes one rule's rows, and a
-//! rule is *capped* if it declares a `cardinality`.
-//!
-//! Keys that are hashed over a whole table each make two pages resident, one of tags and one of
-//! rows, so a few thousand keys would take several megabytes. A private table therefore gives each
-//! key a third candidate set, in the front. Lookups and claims search all three sets, so the claim
-//! protocol is the same with or without a front. Only the choice of a line prefers the front.
-//! The other two sets are outside the front, so a crowded front takes no choice from any key.
+//! Keys that are hashed over a whole table each make two pages resident, so a few thousand keys
+//! would take several megabytes. Each key therefore has a third set, in the front. Lookups and
+//! claims search all three sets, so the claim protocol is the same with or without a front. The
+//! other two sets are outside the front, so a crowded front takes no choice from any key.
 //!
 //! A shared table has no front. Its layout is fixed by earlier releases, and even a read makes a
 //! shared page resident, so the search of the other two sets would spend what the front saves.
@@ -30,8 +24,7 @@ use crate::stats::Stat;
 /// sample evenly spread sets give it its due weight.
 const FRONT_SHARE: u64 = 16;
 
-/// The range of a rule's sets that is its front. The *pool* is all sets of the table, which the
-/// rules share.
+/// The range of a rule's sets that is its front.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Front {
     /// The pool's number for the first set.

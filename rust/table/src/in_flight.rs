@@ -1,13 +1,10 @@
-//! A lock-free table of the slots that requests in flight hold, for concurrency limits and
-//! reservations. A *slot* is a weight that a request holds on a key until it ends: 1 under a
-//! concurrency limit, or the estimated cost of a reservation. Workers take and release slots, and
-//! the driver (the gossip thread) exchanges each key's weight with peers; see [`export`].
+//! A lock-free table of the slots that running requests hold. It is independent of the rules, so it
+//! outlives reloads.
 //!
-//! It is independent of the rules, so it outlives reloads. A row has the id of a key, the name of
-//! its rule, and a head with flags, a generation and a weight. The weight is either this member's
-//! or the sum of its peers'. An id can have several rows, in three sets of eight, and they are
-//! added up. A row without weight keeps its id until another id takes it. The generation rises at
-//! each such reuse, so that a compare-and-swap (CAS) from a head that was read earlier fails.
+//! A row has the id of a key, the name of its rule, and a head with flags, a generation and a
+//! weight, which is either this member's or the sum of its peers'. An id can have several rows,
+//! which are added up. A row without weight keeps its id until another id takes it. The generation
+//! then rises, so that a compare-and-swap (CAS) from a head that was read earlier fails.
 //!
 //! An id's first set is one of a few *front* sets, which stay in the cache. Its two *back* sets are
 //! used when the front set is full, and are read only while some back set may be in use.
@@ -85,7 +82,7 @@ pub struct Want {
     pub id: u64,
     /// A hash that names the rule. It serves only to report weights by rule.
     pub name: u64,
-    /// The slot's weight.
+    /// The slot's *weight*: 1 under a concurrency limit, or the estimated cost of a reservation.
     pub weight: u32,
     /// The most weight that the key may have in the whole cluster.
     pub room: u64,

@@ -1,12 +1,5 @@
-//! Decodes a table's words for tests, and for the traces of the model checker that explores
-//! interleavings of workers. Production code does not call it.
-//!
-//! [`Table::inspect`] shows each line as a [`RowView`], and [`Table::describe`] names a word by its
-//! position, so that a trace can say which word a step touched.
-//!
-//! To *claim* a row is to take it for a new key, which raises the row's generation. The other words
-//! carry the generation under which they were written, and count only if it is the head's. A reused
-//! row therefore needs no clearing.
+//! Decodes a table's words for tests and for the model checker's traces. Production does not use
+//! it.
 
 use std::ops::Range;
 

@@ -1,5 +1,4 @@
-//! The table's memory layout: a header, the pool of rows that all rules share, and the dirty
-//! bitmap.
+//! The table's memory layout. The `AT_` constants are word positions in the header.
 //!
 //! ```text
 //! header   64 words: magic, version, digest, rules, drain cursor, statistics, losses
@@ -17,15 +16,8 @@
 //! spec: adm-34
 //!
 //! The layout is computed from the rules and the size alone, so every process that maps the memory
-//! derives the same one. The header holds only a digest, by which a process checks that. The `AT_`
-//! constants are word positions in the header. spec: adm-37
-//!
-//! A key's row has two key words, a head with its current count, a ring of earlier local counts,
-//! and the remote totals of the other members, one word per epoch. Each further line of a long row
-//! is a *tail*, with a head of its own. The row's generation rises when it is given to another key.
-//! A *tag* is a fingerprint of a row's key, and the *doorkeeper* lets a new key evict a row only on
-//! its second request. A row is *dirty* while it has hits that the driver has not collected, which
-//! it does in a *drain*.
+//! derives the same one. The header holds only a digest, by which a process checks that.
+//! spec: adm-37
 
 use crate::algorithm::rows_per_key;
 use crate::front::Front;
@@ -61,8 +53,7 @@ pub(crate) const AT_SWEEP: usize = 9;
 pub(crate) const AT_COMPLETE_SINCE: usize = 10;
 /// The number of live members.
 pub(crate) const AT_MEMBERSHIP: usize = 11;
-/// The incarnation (the identity under which this member replicates) that replaced the configured
-/// one; 0 for none. spec: rep-25
+/// The incarnation that replaced the configured one; 0 for none. spec: rep-25
 pub(crate) const AT_INCARNATION: usize = 13;
 /// When that replacement happened.
 pub(crate) const AT_RENEWED: usize = 14;
@@ -79,7 +70,8 @@ pub(crate) const LINE: usize = 8;
 /// Words of a tag line.
 pub(crate) const TAG_LINE: usize = 8;
 
-/// Word offsets within a row, for every algorithm. `RING` is the first word after the head.
+/// Word offsets within a row, for every algorithm. After the head come the *ring* of earlier local
+/// counts and then the remote totals, with one word per epoch.
 pub(crate) const KEY_A: usize = 0;
 pub(crate) const KEY_B: usize = 1;
 pub(crate) const HEAD: usize = 2;

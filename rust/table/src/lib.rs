@@ -1,26 +1,16 @@
 //! A lock-free counter table in caller-supplied memory, which threads or processes can share.
 //!
-//! Each key of a rule has a *row* of 64-bit atomic words. The crate finds, claims, charges and
-//! evicts rows, stores the totals of other members in them, and marks changed rows for the
-//! *driver*, the thread that replicates them. A *worker* is any thread or process that decides
-//! requests.
-//!
-//! A row's *head* word holds a *generation*, which rises each time the row is reused, and either a
-//! window's local count for one *epoch* (time bucket) or the time at which a token bucket is full
-//! again (its *TAT*). A window's earlier local counts are in the row's *ring*. To *reserve* hits is
-//! to add them to the head.
+//! Each key of a rule has a row of 64-bit atomic words. A *worker* is any thread or process that
+//! decides requests, and the *driver* is the thread that replicates their counts.
 //!
 //! While the table has capacity, enforced charges never take a window's local count past the limit;
-//! dry runs and *overdrafts* (costs that are already spent) can. A row never serves two keys at
-//! once, and a key never has two live rows. A denied request charges nothing, apart from overdrafts
-//! and hits reserved before it lost a race ([`Decision::phantom_hits`]). A decision takes no lock,
-//! makes no system call and does not allocate, and a process killed at any step blocks no other.
+//! dry runs and overdrafts can. A row never serves two keys at once, and a key never has two live
+//! rows. A denied request charges nothing, apart from overdrafts and [`Decision::phantom_hits`]. A
+//! decision takes no lock, makes no system call and does not allocate, and a process killed at any
+//! step blocks no other.
 //!
-//! *Local* hits are those that this member admitted, and *remote* hits are the sum over all other
-//! members. Inside the crate, a `Sub` (sub-table) describes the rows of one rule, and a `Spot` is a
-//! row's position with its head as last read. To read the code, start with `word` and `layout` for
-//! the memory, then follow a request through `decide`, `probe`, `claim` and `charge`. `dirty` and
-//! `remote` are the driver's side.
+//! To read the code, start with `word` and `layout` for the memory, then follow a request through
+//! `decide`, `probe`, `claim` and `charge`. `dirty` and `remote` are the driver's side.
 
 mod algorithm;
 mod bucket;

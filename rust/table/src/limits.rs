@@ -1,10 +1,4 @@
 //! The table's bounds and tunables. Names end in their unit.
-//!
-//! The table is a set-associative cache: its *pool* is divided into *sets* of 16 *ways*, each one
-//! line of 64 bytes. A key's row takes one or more lines, and its head word holds the current
-//! count. An epoch is one time bucket of a window, and is *closed* once it has ended. A key may use
-//! two sets. A rule is *capped* if it declares a `cardinality`, the number of its keys. A *private*
-//! table belongs to one process.
 
 /// Private tables of at least this many bytes request huge pages. A table of the default size
 /// does not, so that it becomes resident only as it fills.
@@ -43,8 +37,8 @@ pub(crate) const CAPPED_ROWS_PER_SET: u64 = 3;
 /// Rows that a rule at its cap samples for one to give up.
 pub(crate) const CAPPED_SAMPLE_ROWS: u64 = 96;
 
-/// A rule may evict another rule's exhausted rows, which have no quota left, if that rule holds
-/// over this many times as much memory.
+/// A rule may evict another rule's exhausted rows if that rule holds over this many times as much
+/// memory.
 pub(crate) const STARVED_RATIO: u64 = 16;
 
 /// A rule's exhausted rows may also be evicted if it holds more of the pool than this, which is
@@ -55,8 +49,7 @@ pub(crate) const HOARDING_PERCENT: u64 = 82;
 /// rows without knowing their limits. spec: adm-30
 pub const OPEN_LIMIT: u32 = u32::MAX;
 
-/// A claim, the taking of a row for a new key, that is older than this was abandoned by a killed or
-/// stopped worker.
+/// A claim that is older than this was abandoned by a killed or stopped worker.
 pub const CLAIM_STALE_NS: u64 = 2_000_000_000;
 
 /// A claim records its start time in the row's head, in units of 2^20 ns (about a millisecond).

@@ -1,19 +1,8 @@
 //! Remembers in which epochs a rule has lost counts, through eviction, a full table or a reset, so
 //! that a usage export can say that it is incomplete. spec: use-6
 //!
-//! Workers record a loss when it happens, without a lock, and the export calls `losses_at` for the
-//! period that it reports.
-//!
-//! The records are in the header, one word for each rule and kind of loss, in the order in which
-//! they were first needed:
-//!
-//! ```text
-//! rule16 | kind2 | before1 | epoch45
-//! ```
-//!
-//! `epoch` is the latest with such a loss, and `before` is set if the one before had one too. The
-//! numbers are widths in bits. The last word serves all rules that find no free record, and holds
-//! the time of their latest loss. A *period* is the window that an export reports.
+//! The header has one word for each rule and kind of loss: `rule16 | kind2 | before1 | epoch45`.
+//! `epoch` is the latest with such a loss, and `before` is set if the epoch before had one too.
 
 use gabion_admit::period::{self, Periods};
 use gabion_rule::RuleIdx;
@@ -22,7 +11,7 @@ use crate::Table;
 use crate::layout::{AT_LOSSES, HEADER_WORDS, Sub};
 use crate::mem::Mem;
 
-/// The word for the rules that find no record free.
+/// The time of the latest loss among the rules that find no record free.
 const AT_OTHERS: usize = HEADER_WORDS - 1;
 const BEFORE: u64 = 1 << 45;
 const EPOCH_MASK: u64 = BEFORE - 1;

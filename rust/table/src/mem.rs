@@ -1,18 +1,5 @@
-//! The table's memory as a trait, so that model checkers can run the production code.
-//!
-//! The counter table is lock-free, and keeps all its state in an array of 64-bit atomic words. It
-//! reaches them only through `Mem`. In production that is `RawMem`, whose methods are single atomic
-//! operations. A model checker supplies its own implementation, which sees each access and so can
-//! try the interleavings of several workers. To show that the checker finds bugs, tests *plant* a
-//! `Fault`.
-//!
-//! Each key has a row of words, whose head word holds a count and a generation that rises with each
-//! reuse. A *tag* is 32 bits with a fingerprint of a row's key, by which lookups find the row.
-//!
-//! The faults use a few more terms. A claim publishes its key, *rescans* for a rival claim of the
-//! same key, and then makes the row *live*. A *stale* claim was abandoned by a killed worker. To
-//! *reserve* is to add hits to a head, after which the row is marked *dirty* for the driver. A
-//! remote total is the other members' count, and a *tail* is a further line of a long row.
+//! The table's memory as a trait, so that a model checker can see each access of the production
+//! code, and try the interleavings of several workers.
 
 use crate::word::tag_hits;
 

@@ -1,9 +1,8 @@
-//! Counts and lists the keys of a rule, for status, metrics and the admin API. It only reads the
-//! table.
+//! Counts and lists the keys of a rule, for status, metrics and the admin API.
 //!
-//! A large table is too slow to scan, so each function looks at evenly spread sets (groups of 16
-//! lines) and extrapolates. Keys are hashed over the sets, which makes that a fair sample. Expired
-//! rows stay in the table until they are reused, so a rule's row count alone would be too high.
+//! A large table is too slow to scan, so each function extrapolates from evenly spread sets. Keys
+//! are hashed over the sets, which makes that a fair sample. Expired rows stay until they are
+//! reused, so a rule's row count alone would be too high.
 
 use gabion_rule::{Key, RuleIdx};
 
@@ -55,7 +54,6 @@ impl<M: Mem> Table<M> {
         let mut rows = 0;
         let looked_at = self.each_row(sub, rows_max, |row| {
             rows += 1;
-            // `worth` appraises a row for eviction, and `dead` says that it has expired.
             live += u64::from(!self.worth(sub, sub.format, row.spot, now_ns).dead);
         });
         (Occupancy { live, looked_at }, rows)

@@ -1,15 +1,8 @@
 //! Identifies the row that occupies a line of the pool, and counts each rule's rows.
 //!
-//! All rules share one *pool* of 64-byte lines. A row's first line has two key words, which also
-//! name its rule, and a head with its state and its generation, which rises with each reuse. A long
-//! row continues in *tail* lines, whose heads hold the row's generation and the distance to the
-//! first line. Freeing the first line thus frees the tails, without a write to them.
-//!
-//! Another worker can reuse a row while it is read, so the key words are trusted only if they carry
-//! the generation of the head. spec: adm-34
-//!
-//! To limit fragmentation, the shortest rows fill a set from its first way, and longer rows from
-//! its last way.
+//! A long row continues in *tail* lines, whose heads hold the row's generation. Freeing the first
+//! line thus frees the tails, without a write to them. Another worker can reuse a row while it is
+//! read, so the key words are trusted only if they carry the generation of the head. spec: adm-34
 
 use crate::Table;
 use crate::layout::{HEAD, KEY_A, KEY_B, Pool, Sub, TAG_LINE};
@@ -82,9 +75,8 @@ impl<M: Mem> Table<M> {
             .filter_map(move |way| self.live_row(pool, pool.line_index(set, way)))
     }
 
-    /// Whether a key has ever claimed the line. That shows in its *tag*, the key's fingerprint,
-    /// which is stored apart from the lines. Skipping unused lines keeps their pages from becoming
-    /// resident.
+    /// Whether a key has ever claimed the line. That shows in its tag, which is stored apart from
+    /// the lines. Skipping unused lines keeps their pages from becoming resident.
     pub(crate) fn was_used(&self, pool: &Pool, set: usize, way: usize) -> bool {
         tag_half(self.mem.load(pool.tags + set * TAG_LINE + way / 2), way) != 0
     }
@@ -98,7 +90,6 @@ impl<M: Mem> Table<M> {
             // A tail's head has its distance from the first line in the bits of `TAT_MASK`. A first
             // line is claimed before its tail, so another generation there means that the row has
             // ended. Only the 8 bits of a generation that all head formats have are compared.
-            // `planted` is true only when the model checker injects a bug.
             first = self.spot(
                 pool,
                 line.line_index.saturating_sub(index(line.head & TAT_MASK)),

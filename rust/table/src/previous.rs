@@ -1,12 +1,7 @@
-//! Reads the previous period from the row of a fixed window, for usage exports.
+//! Reads the previous period from the row of a fixed window, for usage exports. spec: use-1
 //!
-//! A *period* is one epoch of a fixed window, such as a day or a month, and an export usually asks
-//! for it after it has ended. The row needs no extra word for that. The local count stays in the
-//! row's head until the key's next hit, which moves it to the ring of closed buckets. The remote
-//! total has its own word per epoch. Such a row is only kept for longer. spec: use-1
-//!
-//! Every later word is *tagged* with its epoch and with the row's generation, which rises when the
-//! row is given to another key.
+//! The row needs no extra word for that, and is only kept for longer. The local count stays in the
+//! head until the key's next hit moves it to the ring, and each epoch has its own remote total.
 
 use gabion_rule::{Key, RuleIdx};
 

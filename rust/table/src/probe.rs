@@ -1,16 +1,6 @@
-//! Looks up a key's row. A key hashes to two candidate sets, and to a third in a private table's
-//! [front](crate::front). Each set has a cache line of fingerprints (*tags*) that is searched
-//! before any row is read.
-//!
-//! A set has 16 lines, and its tags are stored two to a word. A tag only suggests a match, since
+//! Looks up a key's row, by the tags of its candidate sets. A tag only suggests a match, since
 //! fingerprints collide and a freed row keeps its tag, so the row's key words decide. A lookup
-//! writes nothing, except that during a migration a miss copies the key's row from the
-//! *predecessor*, the table that this one replaces at a reload.
-//!
-//! To *claim* a row is to take it for a new key. The row is *pending* until that is complete, and
-//! then *live*. Each claim raises the row's generation, which is in its head and in both key words.
-//! The front is a small group of sets that keys fill first, so that few keys touch few pages. The
-//! first and second set are among the others, of which there are `front.other_sets`.
+//! writes nothing, except that during a migration a miss copies the key's row.
 
 use crate::Table;
 use crate::evict::Claimant;
@@ -184,9 +174,9 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// The live row of `key`, for the driver (the gossip thread). If another thread has begun to
-    /// copy the row from the predecessor, this completes the copy. The driver would otherwise find
-    /// no row, and conclude that the key was evicted.
+    /// The live row of `key`, for the driver. If another thread has begun to copy the row from the
+    /// predecessor, this completes the copy. The driver would otherwise find no row, and conclude
+    /// that the key was evicted.
     #[inline(always)]
     pub(crate) fn find_live(
         &self,

@@ -1,9 +1,4 @@
-//! Implements [`Mem`], the table's view of memory as atomic words, over a private allocation or a
-//! shared zone.
-//!
-//! A *zone* is memory that several processes map, as nginx's workers do. The table is lock-free, so
-//! each method of `Mem` is a few atomic operations at most. Their comments name the ordering and
-//! its partner.
+//! Implements [`Mem`] over a private allocation, or memory that several processes map.
 //!
 //! This module and its children hold all of the crate's unsafe code. Only the nginx and Envoy
 //! modules may have any other, so the few unsafe calls that other crates need (`heap`, `mapped`)

@@ -10,10 +10,6 @@
 //! the header says so locally. Each refund also counts the fixed key `Key::REFUND_MARK`, whose
 //! replication tells the other members. spec: bud-6
 //!
-//! A token bucket also records its local hits by interval of time, for the driver to collect. A
-//! charge with `Act::Saturate` is recorded whatever the limit, and one with `Act::Enforce` only if
-//! it fits.
-//!
 //! A refund is cut to what the member sees as used. Refunds that race at several members can still
 //! exceed the usage, which then reads as zero until later hits of that epoch make up for it.
 
@@ -65,8 +61,8 @@ impl<M: Mem> Table<M> {
     }
 
     /// How many of the hits that [`Table::read`] shows for a window have been refunded. It also
-    /// empties the row's head (the word with its local count) if that is about to saturate, since
-    /// refunds let the count pass the limit.
+    /// empties the row's head if that is about to saturate, since refunds let the count pass the
+    /// limit.
     pub fn refunded(&self, rule: RuleIdx, key: Key, now_ns: u64) -> u64 {
         let Some((sub, plan)) = self.window(rule) else {
             return 0;

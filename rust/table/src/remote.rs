@@ -1,14 +1,8 @@
-//! Stores the totals that other members counted in a key's row. A window's decisions add them to
-//! the local count.
+//! Stores the totals that other members counted in a window's row, while workers charge that row.
 //!
-//! The driver calls this as counts arrive, while workers charge the same rows.
-//!
-//! A token bucket takes no totals, and gets its debt from [`Table::merge_level`] instead.
-//!
-//! A row has one word per accepted epoch, which carries the row's generation and that epoch. Totals
-//! are absolute, and a total only raises its word, so updates may be repeated or reordered. A total
-//! creates a missing row only if the caller asks for that. Totals outside the accepted epochs are
-//! refused. Those run from now - (closed buckets + 1) to now + 2.
+//! Totals are absolute, and a total only raises its word, so updates may be repeated or reordered.
+//! A total creates a missing row only if the caller asks for that. The accepted epochs run from now
+//! - (closed buckets + 1) to now + 2. A token bucket uses [`Table::merge_level`] instead.
 // defines: adm-27
 
 use crate::Table;
@@ -43,7 +37,7 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// As [`Table::publish_remote`], but claims (takes) a row for a key that has none. Returns
+    /// As [`Table::publish_remote`], but claims a row for a key that has none. Returns
     /// [`Publish::Absent`] rather than evict a row of the rule that has no quota left, which would
     /// unblock that row's key.
     pub fn publish_remote_or_claim(
@@ -106,7 +100,7 @@ impl<M: Mem> Table<M> {
     ///
     /// Epochs that are `sub.remote` apart share a word. The word is overwritten if it is of another
     /// generation, of an earlier epoch, or further ahead than the next epoch that shares it, as
-    /// after a backward clock step. `planted` is true only when the model checker injects a bug.
+    /// after a backward clock step.
     fn raise(&self, sub: &Sub, spot: Spot, epoch: u64, total: u64) -> Publish {
         let total = u32::try_from(total).unwrap_or(u32::MAX);
         let fmt = sub.format;

@@ -1,10 +1,9 @@
 //! Records that the local counts belong to a new incarnation, the identity under which a member
 //! replicates its counts.
 //!
-//! Peers *retire* an incarnation that seems to have left for good, and compact its counts. A member
-//! that was in fact still running must then take a new incarnation. Its driver stores that in the
-//! table's header, because the table can outlive the driver, as in an nginx reload. The next driver
-//! then continues under the same incarnation. spec: rep-25
+//! Peers retire an incarnation that seems to have left for good, so a member that was in fact still
+//! running must take a new one. It is stored in the table's header, because the table can outlive
+//! the driver, as in an nginx reload. spec: rep-25
 
 use crate::Table;
 use crate::layout::{AT_INCARNATION, AT_RENEWED};

@@ -1,18 +1,5 @@
-//! Reads a window's row: which of its words count, and what they sum to. Nothing here writes.
-//!
-//! A row's head holds the local count of its latest epoch. Its ring holds the local counts of
-//! closed buckets, and further words hold the remote totals. Each word carries its epoch and the
-//! row's generation, which rises with each reuse. A word counts only if it has the generation of
-//! the head that the reader started from, so the words of the row's earlier or later keys are
-//! ignored.
-//!
-//! Throughout, `now` is the clock's epoch and the nanoseconds since it began, and an *age* is a
-//! number of epochs before the current one. `planted` is true only when the model checker injects a
-//! bug.
-//!
-//! A window counts the current bucket and `plan.closed` earlier ones, so a fixed window has
-//! `closed == 0`. A *weighted* sliding window counts only the part of its oldest bucket that is
-//! still inside the window, which `oldest_share` computes.
+//! Reads a window's row: which of its words count, and what they sum to. Nothing here writes. A
+//! word counts only if it has the generation of the head that the reader started from.
 
 use std::cmp::Ordering;
 

@@ -1,13 +1,9 @@
 //! Scans of the whole table: the periodic scrub, and the rewind after a clock step.
 //!
-//! The driver normally runs both, in small steps.
-//!
-//! A row stores only the low 22 bits of an epoch number, and 46 bits of a token bucket's time. They
-//! are compared by serial number arithmetic, which is correct within half a wrap period, so a word
-//! that stayed untouched for longer would look current again. The *scrub* prevents that. It frees
-//! expired rows, and clears words that are more than a quarter period (2^20 buckets) old. The
-//! caller must visit every row within a quarter period of the shortest bucket, even without gossip.
-//! For buckets of 1 ms that is 17 minutes.
+//! Epochs and TATs are compared by serial number arithmetic, so a word that stayed untouched for
+//! half a wrap period would look current again. The *scrub* frees expired rows, and clears words
+//! that are more than a quarter period (2^20 buckets) old. The caller must visit every row within a
+//! quarter period of the shortest bucket, even without gossip. For 1 ms that is 17 minutes.
 //!
 //! The scrub reads no line that was never used, and only the header of a table without claims, so
 //! unused memory does not become resident.

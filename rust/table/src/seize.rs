@@ -1,19 +1,9 @@
-//! The first step of a *claim*, which gives a new key a row in the lock-free counter table: takes
-//! the row's lines from their previous owners. `evict` has chosen the `Victim`, and `claim` then
-//! writes the key.
+//! The first step of a claim: takes the row's lines from their previous owners. spec: adm-34
 //!
-//! The first line becomes pending, and then each further line becomes its tail. Before another
-//! row's tail line is taken, that row is ended, so no line ever serves two rows. spec: adm-34
-//!
-//! A row takes one or more 64-byte lines, each with a head word that holds a state and a
-//! generation. Every line is taken by a compare-and-swap from the head that was appraised, so a row
-//! that was charged or reused meanwhile is not evicted by mistake. If any line is lost, the claim
-//! frees its first line and the caller starts again. This module also records what the evicted rows
-//! held, for the statistics and for usage exports. `planted` is true only when the model checker
-//! injects a bug.
-//!
-//! To *appraise* a line is to find its occupant (the `Evictee`) and the `Cost` of evicting that.
-//! Costs rise from `Nothing`, through `Expired` and the kinds of live row, to `Forbidden`.
+//! Before another row's tail line is taken, that row is ended, so no line ever serves two rows.
+//! Every line is taken by a compare-and-swap from the head that was appraised, so a row that was
+//! charged or reused meanwhile is not evicted by mistake. If any line is lost, the claim frees its
+//! first line and the caller starts again.
 
 use crate::Table;
 use crate::claim::stamp;

@@ -1,17 +1,5 @@
-//! Enforces a member's share of a window's limit, for `pace: strict`. The arithmetic is in
-//! `gabion_admit`.
-//!
-//! Members decide locally and learn of each other's hits late, so together they can exceed a limit.
-//! Shares bound that excess, by letting each member admit only its part.
-//!
-//! A share is a further check, or [`Gate`], on hits that fit the limit. Under `strict`, a member's
-//! local hits in the window must stay within a fixed part of the limit.
-//!
-//! A header word has the time from which the counters are complete.
-//!
-//! A `View` is what was read from the row: `current` is the local count of the current bucket, and
-//! `used` is all hits in the window, peers' included. Of the kinds of `Act`, only `Enforce` and
-//! `Saturate` charge hits, so only they write here. `Read` and `Peek` just ask.
+//! Enforces a member's share of a window's limit under `pace: strict`, as a [`Gate`] on hits that
+//! fit the limit. [`Pacing`] has the arithmetic and the guarantee.
 
 use crate::Table;
 use crate::charge::{Act, Gate, RowOp};

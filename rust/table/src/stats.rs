@@ -1,9 +1,5 @@
-//! The counter table's statistics, kept in words of its header so that all processes share them.
-//!
-//! Other modules call `note` for rare events, such as an eviction or a request that found no row.
-//! An ordinary charge to an existing row updates none of them, so workers do not contend for these
-//! words. `Table::stats` reads them for metrics and status, and `TableStats` documents what each
-//! one counts.
+//! The table's statistics, kept in its header so that all processes share them. An ordinary charge
+//! to an existing row updates none of them, so workers do not contend for these words.
 
 use crate::Table;
 use crate::layout::AT_STATS;

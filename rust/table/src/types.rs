@@ -1,10 +1,4 @@
 //! The table's inputs, outputs and errors.
-//!
-//! A [`SubSpec`] per rule creates a table. A request is a list of [`Charge`]s, and gets a
-//! [`Decision`]. The driver, which replicates counts, receives a [`DirtyRow`] for each row that
-//! changed, and a [`Publish`] for each remote total that it stores.
-//!
-//! A rule with *tiers* has a limit that depends on the key.
 
 use crate::limits::OPEN_LIMIT;
 use gabion_admit::{GcraPlan, Outcome, Pacing, Plan, Reading, Verdict};
@@ -23,8 +17,8 @@ pub struct SubSpec {
 }
 
 impl SubSpec {
-    /// The specification for the table. A window with tiers (a limit that depends on the key) gets
-    /// `OPEN_LIMIT`, because each charge carries its own limit.
+    /// The specification for the table. A window with tiers gets `OPEN_LIMIT`, because each charge
+    /// carries its own limit.
     pub fn of(rule: &Rule) -> SubSpec {
         let mut spec = SubSpec::least(rule);
         if rule.tiers.is_some() {
@@ -150,8 +144,7 @@ impl Charge {
         Charge { limit, ..self }
     }
 
-    /// The same charge, without the check of this member's *share*, the part of the limit that a
-    /// `strict` rule lets it admit alone.
+    /// The same charge, without the check of this member's share under `pace: strict`.
     #[inline(always)]
     pub fn ignoring_shares(self, ignores_shares: bool) -> Charge {
         Charge {

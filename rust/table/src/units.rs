@@ -5,9 +5,6 @@
 //! last word of the key's row, and verdicts include it, so one member is exact to the hit. It is
 //! not replicated, saved or kept beyond its bucket, so each member can lose less than one unit per
 //! bucket.
-//!
-//! The remainder's word carries its epoch and the row's generation, which rises when the row is
-//! given to another key. It thus needs no clearing when either changes.
 // defines: bud-2
 
 mod tallies;

@@ -23,12 +23,6 @@
 //! A live row (state 2) of generation 5, with 7 hits in epoch 3, has the head
 //! `5 << 48 | 2 << 46 | 3 << 24 | 7`, or 0x0005_8000_0300_0007. In the second form, a count of
 //! 0x0100_0007 gives 0x0105_8000_0300_0007. As a tagged word, the 7 hits are 0x0140_0003_0000_0007.
-//!
-//! An *epoch* is the number of a time bucket. The head has this member's (*local*) count of its
-//! latest epoch, and a *remote total* is the other members' count. To *claim* a row is to take it
-//! for a new key, and `stamp` is the time at which that began. A long row takes several 64-byte
-//! *lines*, and `distance` leads back to the first. Tags are stored apart from the rows, one for
-//! each *way* (position) of a set of 16, so that a lookup finds a key without reading each row.
 
 use crate::mem::{Fault, Mem};
 
@@ -216,7 +210,8 @@ pub(crate) fn tagged_count(word: u64) -> u32 {
     word as u32
 }
 
-/// Half `way & 1` of a tag word.
+/// Half `way & 1` of a tag word. *Tags* are stored apart from the rows, so that a lookup finds a
+/// key without reading each row.
 #[inline(always)]
 pub(crate) fn tag_half(word: u64, way: usize) -> u64 {
     word >> ((way & 1) * 32) & 0xffff_ffff

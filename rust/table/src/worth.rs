@@ -1,21 +1,9 @@
-//! Ranks the rows of a rule for eviction. The lowest rank is evicted first.
+//! Ranks the rows of a rule for eviction, lowest first. spec: adm-28
 //!
-//! When the table has no free line for a new key, `evict` reads the `Worth` of each row that the
-//! key could replace. A row's head word has its local count for the latest epoch, and its ring has
-//! the earlier ones. A token bucket's head has the time at which the bucket is full again.
-//!
-//! Expired rows are worth nothing. Others rank by their count, so that the keys which a flood
-//! invents go before a customer's, however large the limit is. Among equal counts, a row with hits
-//! that peers lack ranks higher, and then a row that will count for more epochs.
-//! *Exhausted* rows, which have no quota left, rank above those, because evicting one would unblock
-//! its key. Exhausted rows with a recent denial rank highest. spec: adm-28
-//!
-//! A denial does not write to its row, so the epoch of each row's last denial is kept in four bits
-//! outside it.
-//!
-//! Ring words count only if they carry the head's generation, which rises when the row is given to
-//! another key. A fixed window also keeps the count of its previous *period* (window), for usage
-//! exports.
+//! Rows rank by their count, so that the keys which a flood invents go before a customer's, however
+//! large the limit is. Among equal counts, a row with hits that peers lack ranks higher, and then a
+//! row that will count for more epochs. Exhausted rows rank above all others, because evicting one
+//! would unblock its key, and highest if they have denied recently.
 
 use crate::Table;
 use crate::layout::{REFS_A_WORD, RING, Sub};
@@ -34,7 +22,7 @@ pub(crate) struct Worth {
     pub(crate) dead: bool,
     /// Whether any hit in it counts. A row that was claimed for the previous period has none.
     pub(crate) is_used: bool,
-    /// Whether it has no quota left.
+    /// Whether it is *exhausted*: its key has no quota left.
     pub(crate) exhausted: bool,
     /// This member's hits among those that count.
     pub(crate) local_hits: u64,
@@ -188,7 +176,7 @@ impl<M: Mem> Table<M> {
     }
 
     /// Records that the row denied a request in this epoch. Costs at most one successful CAS per
-    /// row and epoch, outside the row.
+    /// row and epoch. The mark is outside the row, because a denial does not write to its row.
     #[inline(always)]
     pub(crate) fn mark_denied(&self, sub: &Sub, line_index: usize, epoch: u64) {
         self.set_denial(sub, line_index, denial_mark(epoch));

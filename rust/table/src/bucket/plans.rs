@@ -1,21 +1,8 @@
 //! Keeps the rows of a key under a token bucket with tiers, so that its debt survives a change of
-//! tier. The pipeline decides which rows to charge, and calls these operations.
+//! tier. [`gabion_rule::own_limits::buckets`] describes the rows.
 //!
-//! A *plan* is the rate that a key's tier gives it. All plans of a rule share one bucket, which
-//! counts in *parts*, and a plan sets how many parts a hit takes. A debt in parts thus has a
-//! meaning only under one plan, so each plan that a key has had lately has a row of its own. Two
-//! more kinds of row describe them:
-//!
-//! - A *marker* says that the key has a plan, for as long as the marker has debt. Its key encodes
-//!   the plan, and all markers of a key hash to the same sets, so one lookup finds them.
-//! - A *seed* tells the driver with what debt the row of a later plan began.
-//!
-//! Both are ordinary rows of the bucket, so they drain, migrate, replicate and are saved in step
-//! with the debt that they describe. spec: bkt-15 to bkt-17
-//!
-//! A row *owes* its debt, the tokens that are spent and not yet refilled.
-//!
-//! A row stores its debt in *ticks*, and one part is `1 << tick_shift` ticks.
+//! Markers and seeds are ordinary rows of the bucket, so they drain, migrate, replicate and are
+//! saved in step with the debt that they describe. spec: bkt-15 to bkt-17
 
 use gabion_rule::own_limits::buckets::{KeyPlan, SEED_HITS, family, seed_of};
 use gabion_rule::{Key, RuleIdx};

@@ -1,9 +1,7 @@
 //! Completes the copy of a table that was still being charged while it was copied.
 //!
-//! Copying a large table takes too long for requests to wait. So the caller takes the table's
-//! [`Fingerprints`], copies it with [`carry`](super::carry) while requests go on, and stops the
-//! requests only for [`carry_changes`]. That reads every row once, but copies only the rows that
-//! have changed.
+//! Copying a large table takes too long for requests to wait. So the caller takes [`Fingerprints`],
+//! copies the table while requests go on, and stops them only for [`carry_changes`].
 
 use std::sync::Arc;
 

@@ -1,17 +1,8 @@
-//! Starts, reads and lifts the bans of rules with `ban`.
+//! Starts, reads and lifts the bans of rules with `ban`. spec: ban-2 to ban-5
 //!
-//! A denial by the rule's limit is a *strike*. When the strikes of all members reach the rule's
-//! `ban_after` within the length of a ban, the key is banned for that length. Only strikes after
-//! the latest ban or reset count.
-//!
-//! A ban is one [`Dated`] word: its start in milliseconds, and its length in seconds. Strikes have
-//! the same form, with the time of the first and their number. Bans merge by maximum, so the later
-//! one wins, and a lifting is a later ban of length 0. `credible` ignores a word that starts over a
-//! minute in the future. spec: ban-2 to ban-5
-//!
-//! A `Subject` is a key with the hash of its rule. Each has a row in the lock-free table of the
-//! parent module. Workers call `ban` and `strike` for requests, the admin API calls `lift`, and the
-//! driver calls `merge_ban`.
+//! A denial by the rule's limit is a *strike*. When the strikes of all members since the latest ban
+//! or reset reach `ban_after` within the length of a ban, the key is banned for that length. Bans
+//! merge by maximum, so the later one wins, and a lifting is a later ban of length 0.
 
 use gabion_rule::denied::Dated;
 

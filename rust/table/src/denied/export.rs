@@ -1,12 +1,7 @@
 //! The driver's side of the table of denied keys: finds what peers lack, and stores their denials.
 //!
-//! Workers mark rows in two bitmaps. A new ban or strike (a denial that counts towards a ban) is
-//! *urgent*, because peers must act on it. A plain denial only marks its row as *changed*, since
-//! peers just list it. The driver takes a bounded number of rows at a time, and a cursor that wraps
-//! gives every row its turn.
-//!
-//! A word of a bitmap has the marks of 64 rows, and a cursor is the number of such a word.
-//! `AT_ANY_URGENT` is a flag that spares the scan while no row is urgent.
+//! A new ban or strike is *urgent*, because peers must act on it. A plain denial only marks its row
+//! as *changed*, since peers just list it. A cursor that wraps gives every row its turn.
 
 use gabion_rule::denied::{Dated, Denials};
 
@@ -83,8 +78,7 @@ impl DeniedKeys {
         let subject = (latest.scope, latest.key);
         // The peer's clock may be ahead.
         let at_ms = latest.last_ms.min(now_ms);
-        // Rules with `ban` have rows set aside for them. The *scope* names the rule's counters, and
-        // `sealed` is the key's encrypted text.
+        // Rules with `ban` have rows set aside for them.
         if let Some(row) = self.claim(subject, latest.ban_seconds > 0, now_ms) {
             self.touch(row, latest.limit, latest.ban_seconds, at_ms, now_ms);
             self.0.swap(row.word(REMOTE_COUNT), count);

@@ -1,13 +1,8 @@
-//! A cache of the limits under which keys were last charged, for keys that have a limit of their
-//! own.
+//! A direct-mapped cache of the limits of keys that have a limit of their own. spec: rep-26
 //!
 //! The driver replicates a count sooner the nearer it is to its limit, but a counter's row stores
-//! no limit. The workers that decide requests therefore leave the limit here. The cache is
-//! direct-mapped: a word holds 32 bits of the key above the 32 bits of the limit. For a key that
-//! another has displaced, the driver assumes its rule's smallest limit. spec: rep-26
-//!
-//! The cache is stored after the rows of the table of denied keys. In smaller memory it stays
-//! empty.
+//! no limit, so workers leave it here. For a displaced key, the driver assumes its rule's smallest
+//! limit. The cache follows the rows of the denied keys, and stays empty in smaller memory.
 
 use gabion_rule::Key;
 

@@ -1,17 +1,9 @@
 //! Manual bans and exemptions, which an operator gives through the admin API. spec: ban-12, ban-17
 //!
-//! A [`Manual`] has a kind (ban or exemption) and a topic: a key, a client network, or the reason
-//! that was given for either. Its *term* is its start and its length. The later term wins, and a
-//! term of length 0 lifts it.
-//!
-//! Each is stored as a row of the table of denied keys. In place of a rule's scope (the hash that
-//! names its counters), the row has a fixed scope for its topic and kind. That scope is marked as
-//! local, so an earlier release neither applies nor sends the row. The row's ban word holds the
-//! term, and its settings word holds the scope of the rule.
-//!
-//! To *claim* is to find or take a row. A key may use 16 rows, or *ways*, in each of two sets, of
-//! which 12 are set aside for rules with `ban`. A `Dated` word packs a term, and its `value` is the
-//! length in seconds. `credible` ignores a term that starts implausibly far in the future.
+//! Each [`Manual`] is a row of the table of denied keys, under a fixed scope for its topic and
+//! kind. That scope is marked as local, so an earlier release neither applies nor sends the row.
+//! The row's ban word holds the term, and its settings word holds the scope of the rule. The later
+//! term wins, and a term of length 0 is a lifting.
 
 use gabion_rule::Key;
 use gabion_rule::denied::{Dated, Scope};

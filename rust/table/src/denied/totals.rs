@@ -1,9 +1,8 @@
 //! Running totals for statistics that few rules have, such as bans started and requests queued.
 //!
-//! They are kept in the memory of the denied keys, so all workers share them and they outlive
-//! reloads. It is a hash table with linear probing, whose entries are two words: a 64-bit name and
-//! a value. A name of 0 marks a free entry, and entries are never removed. A total that finds no
-//! entry within 64 probes is dropped.
+//! They are in the memory of the denied keys, so all workers share them and they outlive reloads.
+//! An entry is a name, or 0 if it is free, and a value. Entries are never removed, and a total that
+//! finds no entry within 64 linear probes is dropped.
 
 use super::{AT_TOTALS, DeniedKeys, TOTALS};
 use crate::mem::Mem;

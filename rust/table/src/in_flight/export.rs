@@ -1,28 +1,9 @@
-//! The side of the slot table that the driver uses: it finds the weights that peers need, and
-//! stores theirs.
+//! The driver's side of the slot table: finds the weights that peers need, and stores theirs.
 //!
-//! A request in flight holds a *weight* on a key, such as 1 under a concurrency limit. The table
-//! has rows of weights by the key's *id*, and can consist of several *parts* (see `overflow`).
-//!
-//! A member sends each peer its weight of a key, the *gauge*. Near the limit it does so at every
-//! change ([`SlotTable::urgent_ids`]). A key is near when this member's weight, times twice the
-//! number of members, exceeds what the peers leave: with 3 members and 60 slots left by peers, from
-//! a weight of 11. Otherwise the gauge goes out in a *round* every 100 ms ([`SlotTable::round`]),
-//! and only if the key has been in use since the previous round. Short requests far from the limit
-//! thus send nothing.
-//!
-//! The driver can also *watch* a key for which requests wait, and sleep until its slots change.
-//!
-//! Flags in a row's head word record all this. `CHANGED` means that the weight changed after it was
-//! last sent, `PUBLISHED` that peers have a weight for it, and `SEEN` that it has had weight since
-//! the previous round. A `REMOTE` row has the peers' weight, and a `PRIVATE` row is never sent.
-//! `NEAR` marks a key near its limit, `WATCHED` a watched one, and `PENDING` a row that is being
-//! given to a new id.
-//!
-//! Rows are grouped into *sets* of eight, and two bitmaps spare the driver a scan of them all.
-//! `occupied` has a bit for each set that may be in use, and `urgent` for each set with a change
-//! that cannot wait for a round. An id uses its *back* sets only if its *front* set is full, and
-//! the header word `AT_BACK` says whether requests need to read back sets at all.
+//! Near the limit, a member sends its weight of a key at every change. A key is near when this
+//! member's weight, times twice the number of members, exceeds what the peers leave. Otherwise the
+//! weight goes out in a round every 100 ms, and only if the key has been in use since the previous
+//! round. Short requests far from the limit thus send nothing.
 // defines: slt-4
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,9 +1,5 @@
-//! Lets a slot table (the weights of requests in flight) grow while other processes use it, by
-//! adding *parts* in other memory.
-//!
-//! An nginx reload cannot replace the table, because the old workers still hold slots in it. It
-//! appends a part instead, which is used when the earlier ones are full. A *slot* is the weight
-//! that one request holds on a key, and a key's weight is the sum over all parts.
+//! Lets a slot table grow by *parts* in other memory, which are used when the earlier parts are
+//! full. An nginx reload cannot replace the table, because the old workers still hold slots in it.
 //!
 //! A slot must be released in the part that it was taken in. Slots of one key are only a sum in
 //! each part, and an old worker knows only the earlier parts. If a new worker took its weight from

@@ -1,9 +1,7 @@
 //! Allocates the memory of a private counter table: zeroed, and resident only as it is used.
 //!
-//! A table is sized for its worst case, and most of it is usually never touched. On Linux the
-//! memory therefore comes straight from the kernel, since an allocator may clear what it returns.
-//! Envoy's does, which would make a whole table resident. Other systems and Miri use the global
-//! allocator.
+//! On Linux it comes straight from the kernel, since an allocator may clear what it returns.
+//! Envoy's does, which would make a whole table resident.
 
 use std::ptr::NonNull;
 use std::sync::atomic::AtomicU64;

@@ -1,7 +1,4 @@
 //! The calls that make glibc's allocator return freed memory. Elsewhere they do nothing.
-//!
-//! The counter table does not use them. They are here because the crates that do may not contain
-//! unsafe code.
 
 /// Keeps large blocks out of the heap, so that each returns to the system when it is freed. By
 /// default, glibc raises both thresholds to the size of the largest block so far, and [`trim`] does

@@ -1,7 +1,4 @@
 //! Maps read-only files into memory, so that several processes share one copy of their contents.
-//!
-//! The counter table does not use this. It is here because the crates that do may not contain
-//! unsafe code.
 
 use std::fs::File;
 use std::io;

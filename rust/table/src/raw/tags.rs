@@ -1,9 +1,5 @@
-//! Compares all 16 tags of a set at once, with SSE2. A *tag* is 32 bits: 8 of a row's generation
-//! and a 24-bit fingerprint of its key. The tags of a set fill one cache line, which a lookup
-//! searches before it reads any row.
-//!
-//! The sets that a private table fills first, its [front](crate::front), hold up to 12 keys. A loop
-//! over their tags ends at another word for each key, which the CPU mispredicts.
+//! Compares all 16 tags of a set at once, with SSE2. A set in the [front](crate::front) holds up to
+//! 12 keys. A loop over its tags ends at another word for each key, which the CPU mispredicts.
 
 use std::arch::asm;
 use std::sync::atomic::AtomicU64;

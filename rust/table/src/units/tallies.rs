@@ -1,20 +1,10 @@
-//! Reads and charges the extra rows of a key whose own limit does not suit its window's unit.
+//! Reads and charges the extra rows of a key whose own limit does not suit its window's unit. Its
+//! usage is the sum of up to three rows, each of which is a [`Tally`]. Hits that make no whole
+//! coarse unit go to the ordinary row, and once that is full, to a *loose* row that is not
+//! replicated.
 //!
-//! Counts have 32 bits, so a window with a large limit counts in *units* of many hits. A key can
-//! have a far smaller or larger limit than its rule, so its usage is the sum of up to three rows,
-//! each under a derived key. A [`Tally`] names one of them:
-//!
-//! - The *ordinary* row counts in the rule's unit.
-//! - The *fine* row counts single hits, for a limit of less than 100 units.
-//! - The *coarse* row counts in much larger units, once the ordinary row nears the end of its 32
-//!   bits.
-//!
-//! Hits that make no whole coarse unit go to the ordinary row, and once that is full, to a *loose*
-//! row that is not replicated.
-//!
-//! Reading further rows costs time, so members do it only for rules that have the *mark of
-//! refunds*: a header bit, and a fixed key whose replication tells the other members. Refunds need
-//! further rows too, and the extra rows here set the same mark. spec: bud-3, bud-4
+//! Reading further rows costs time, so members do it only for rules that have the mark of refunds,
+//! which these rows set too. spec: bud-3, bud-4
 
 use gabion_admit::limits::CLOSED_BUCKETS_MAX;
 use gabion_rule::own_limits::rows::{REMAINDERS_MAX, Rows, Tally, WHOLE_MAX, loose_key};
@@ -63,9 +53,9 @@ impl<M: Mem> Table<M> {
 
     /// The key itself and the others under which it is counted, without those of their refunds.
     ///
-    /// A window has the rows in the module comment. A token bucket with tiers instead has a row for
-    /// each *plan* (the rate of a tier) that the key has had lately, and the first plan uses the
-    /// key itself.
+    /// A window has a row for each [`Tally`], and the loose row. A token bucket with tiers instead
+    /// has a row for each *plan* (the rate of a tier) that the key has had lately, and the first
+    /// plan uses the key itself.
     pub fn keys_of(&self, rule: RuleIdx, key: Key, now_ns: u64) -> Vec<Key> {
         let mut keys = vec![key];
         if self
@@ -84,8 +74,7 @@ impl<M: Mem> Table<M> {
     }
 
     /// Chooses the row for `hits` of a key whose usage may pass what its ordinary row holds. It
-    /// also empties the ordinary row's *head*, the word with its local count, if that is about to
-    /// saturate.
+    /// also empties the ordinary row's head if that is about to saturate.
     pub fn tally_for(&self, rule: RuleIdx, key: Key, hits: u64, now_ns: u64) -> Tally {
         let Some((sub, plan)) = self.window(rule) else {
             return Tally::Ordinary;
