@@ -1,21 +1,12 @@
 //! Records who was a customer, so that a usage export can list the customers who have left.
 //!
-//! A *usage export* is the admin API's report of each customer's hits, for invoices. It finds the
-//! customers in a lookup: a list in the policy that maps keys, such as API keys, to values, such as
-//! plans. A rule is *billed* if it counts by those keys over a time that can be invoiced.
-//!
 //! A counter has only a hash of its key. An export finds the counters of the present list by
 //! hashing each entry, but it cannot turn a hash into a customer who has left. So a request under a
 //! billed rule writes its customer's *name*: the key and the value in the lookup, with the time. It
 //! does so once in each *round*, which is the rule's period, or at least an hour. Names are
-//! gossiped and saved like counts. An export is then the present list plus the names.
-//!
-//! Callers without an entry and customers without a call write nothing, so neither a flood nor a
-//! large list takes memory here.
-//!
-//! This file has `start`, which hooks the naming into a policy's rules when the policy loads. It
-//! also has the hook for a sweep, which looks in the counters for customers that were counted
-//! without a name.
+//! gossiped and saved like counts. An export is then the present list plus the names. Callers
+//! without an entry and customers without a call write nothing, so neither a flood nor a large list
+//! takes memory here.
 //!
 //! A name is kept for a little over two periods and an hour. If a key only gets another value, the
 //! new entry is named too. An export uses the names as follows:
@@ -62,8 +53,8 @@ pub use tracked::{Tracked, billed_rules, counts_by, is_billed};
 /// The timer looks at the wall clock this often, in case that has been set.
 const CLOCK_CHECK_MS: u64 = 60_000;
 
-/// Calls [`Sweep::over`] with the active rules and their counters. The adapter (the program that
-/// embeds the limiter) supplies it, since this crate does not hold those.
+/// Calls [`Sweep::over`] with the active rules and their counters. The adapter supplies it, since
+/// this crate does not hold those.
 pub type Sweeper = Box<dyn Fn(Sweep<'_>) + Send>;
 
 /// Entries of one lookup, which are to be named if their counters show usage.
@@ -98,7 +89,6 @@ impl Names {
 /// Makes the requests under a policy's billed rules record their customers' names. A thread starts
 /// each new round, until the returned sender is dropped. Returns `None` if no rule is billed.
 pub fn start(rules: &RuleTable, names: &Arc<Names>) -> Option<mpsc::Sender<()>> {
-    // A `Tracked` describes one lookup under which some rule is billed.
     let lookups = Vec::from_iter(Tracked::all(rules).map(Arc::new));
     let sizes = lookups
         .iter()

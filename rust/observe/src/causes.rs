@@ -1,8 +1,4 @@
-//! Says in words why a request was not counted, for the log and for the console.
-//!
-//! Gabion fails open: a request that it cannot count is admitted, and the reason is counted as a
-//! `Cause`. A few causes instead stand for calls that were refused as malformed. The texts are kept
-//! here so that the log and the admin console use the same words.
+//! Says why a request was not counted, in the same words for the log and for the console.
 
 use gabion_pipeline::stats::Cause;
 

@@ -1,8 +1,4 @@
-//! Warns when a request's cost cannot be computed.
-//!
-//! A rule can compute a request's cost, its price, from numeric attributes, such as a count of
-//! tokens in a header. If such an attribute is missing or is not a number, the request may pay too
-//! little. The pipeline does no I/O, so its hosts call this module to log that.
+//! Warns when a request's cost cannot be computed, on behalf of the pipeline, which does no I/O.
 
 use gabion_driver::monotonic_ns;
 use gabion_rule::{RuleIdx, RuleTable};

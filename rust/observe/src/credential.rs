@@ -1,8 +1,5 @@
 //! Recognises rate-limit keys that are named or shaped like credentials. spec: ban-15
 //!
-//! A rule often counts by an API key or a session cookie, so the text of a key, which has the form
-//! `name=value,name=value`, can be a secret. These functions are heuristics over that text.
-//!
 //! Such keys are masked in logs and pages. And if the counter secret follows from the cluster id,
 //! so that anyone could derive it, a member does not send their text to its peers. A false positive
 //! only hides a key's text, so a doubtful value counts as a credential.

@@ -1,11 +1,4 @@
-//! Records that a rule has denied a request, so that operators can see who is being limited.
-//!
-//! The denial goes to the table of denied keys, which the admin API lists and peers replicate, and
-//! to the member's history of the last day. A rule with `ban` blocks a key for some time once it
-//! has denied it. The decision has already begun such a ban, and this file reports it as an event.
-//!
-//! Counters have only a hash of their key, so the table of denied keys also stores the key's text.
-//! It stores that encrypted, in the form that peers receive.
+//! Records a denial among the denied keys and in the history, and the start of a ban as an event.
 
 use gabion_pipeline::bans::BanState;
 use gabion_pipeline::clients::Client;
@@ -66,9 +59,8 @@ impl Denial<'_> {
         let Some(name) = table.counter_name(check.rule).or_else(of_override) else {
             return;
         };
-        // The table files a key under a *scope*. That includes the rule's reset generation, a
-        // number that each reset raises, so entries from before a reset stay apart. Dry runs and
-        // local rules have scopes of their own.
+        // The scope includes the rule's reset generation, so entries from before a reset stay
+        // apart. Dry runs and local rules have scopes of their own.
         let scope = Scope::new(name, rules.generation(check.rule));
         let seconds = table.ban_seconds(check.rule).unwrap_or(0);
         keys.record(

@@ -93,7 +93,7 @@ pub struct Decided<'a> {
 /// Takes the events of a member. Dropping it ends its threads.
 pub struct Events {
     shared: Arc<Shared>,
-    /// The names of customers, which usage exports need because counters hold only hashes.
+    /// The names of customers, for usage exports.
     names: Arc<Names>,
     /// The capacity of the queue of rechecks.
     rechecks_max: usize,
@@ -190,8 +190,8 @@ impl Events {
         &self.shared.history
     }
 
-    /// What the gossip thread (the *driver*) calls to replicate and save the names of these rules'
-    /// customers. `hides_values` keeps their keys out of gossip.
+    /// What the driver calls to replicate and save the names of these rules' customers.
+    /// `hides_values` keeps their keys out of gossip.
     pub fn billing(
         &self,
         rules: &RuleTable,
@@ -238,8 +238,8 @@ impl Events {
         }
     }
 
-    /// Sets the `reader` through which a key's level is read again, two heartbeats (gossip
-    /// intervals) after its last request. It is `None` for a member without peers.
+    /// Sets the `reader` through which a key's level is read again, two heartbeats after its last
+    /// request. It is `None` for a member without peers.
     pub fn look_again(&self, reader: Option<Reader>, heartbeat_ns: u64) {
         let rechecks = &self.shared.rechecks;
         rechecks.set_reader(reader, Duration::from_nanos(heartbeat_ns));

@@ -1,10 +1,7 @@
-//! What a member remembers for operators: the last day's denials, delays, events and totals, and
-//! its busiest networks.
+//! What a member remembers of the last day for operators. Nothing here is replicated or saved.
 //!
-//! Nothing here is replicated or saved. To answer for the cluster, a member asks its peers. The
-//! memory has a fixed size of 12 MiB, of which only the pages in use are resident. It consists of
-//! atomic words, so requests record without a lock or an allocation, and all workers of an nginx
-//! can share it. It outlives reloads, but not a restart or a binary upgrade.
+//! The memory is 12 MiB of atomic words, so requests record without a lock or an allocation, and
+//! nginx's workers share it. It outlives reloads, but not a restart or a binary upgrade.
 
 mod addresses;
 mod journal;
@@ -201,9 +198,9 @@ impl History {
     /// Takes a sampled request with these checks. Notes what it shows about its client's address,
     /// and counts it for the client's network if a rule applies to it. spec: srv-6
     ///
-    /// A *check* is one rule that applies to the request. `describe` fills in the client's address
-    /// and the proxies that the request came through. The admin API uses these notes to warn of a
-    /// ban that would miss its client, or that would hit a proxy.
+    /// `describe` fills in the client's address and the proxies that the request came through. The
+    /// admin API uses these notes to warn of a ban that would miss its client, or that would hit a
+    /// proxy.
     #[cold]
     pub fn note_client<'c>(
         &self,

@@ -1,9 +1,5 @@
-//! Formats and parses a key's *id*, which names a counter where the key's text cannot.
-//!
-//! A `Key` is the 96-bit hash of the values that a rule counts by, and its id is that hash in 24
-//! hexadecimal digits. Logs and admin pages normally show the values, as in `user=ann`. If that
-//! text is masked, cut short or unknown, they append `#` and the id, as in `token=***#0123...`. An
-//! operator can paste the result into a command, and `id_in` recovers the key from it.
+//! Formats and parses a key's *id*: its hash in 24 hexadecimal digits. A text that is masked, cut
+//! short or unknown ends in `#` and the id, so that an operator can still paste it into a command.
 
 use std::fmt;
 

@@ -1,19 +1,7 @@
-//! Replaces values that look like credentials with `***`, for logs, metric labels, events and the
-//! admin API. spec: ban-15
+//! Replaces values that look like credentials with `***`. spec: ban-15
 //!
-//! A rule often counts by an API key or a cookie, so the text of a rate-limit key
-//! (`name=value,name=value`) can be a secret. The module `credential` judges that. This file has a
-//! function for each form in which such a value can appear: a request's entries, a key's stored
-//! text, and prose.
-//!
-//! Keys are stored whole, so that a reader with the admin token can see them. They are masked on
-//! their way out, so it does not matter which member or release has recorded them. A path keeps
-//! what precedes its credential. A masked key ends in `#` and its id, so that an operator can still
-//! name it in a command.
-//!
-//! The operator's setting is a `Disclosure`: `Masked` does the above, `Shown` masks nothing, and
-//! `Hashed` replaces every value by a hash before it is stored, which leaves nothing to mask. A
-//! *random word* is a run of characters that looks generated, so that nobody could guess it.
+//! Keys are stored whole, for a reader with the admin token. They are masked on their way out, so
+//! it does not matter which member or release has recorded them.
 
 mod rules;
 

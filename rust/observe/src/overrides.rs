@@ -1,5 +1,4 @@
-//! Chooses the counter of a *limit override*: a descriptor (a list of `key=value` pairs) that
-//! brings its own limit, as Envoy can send to gabiond. spec: rule-37
+//! Chooses the counter of a descriptor that brings its own limit, a *limit override*. spec: rule-37
 
 mod migration;
 

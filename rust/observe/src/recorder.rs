@@ -1,8 +1,5 @@
-//! Records decisions for operators, in the same way in every adapter.
-//!
-//! An adapter builds a [`Recorder`] off its fast path, when a decision is sampled, denied or
-//! delayed, or when a rule has `notify` or `metric_values`. Counters hold only the hash of a key,
-//! so the recorder asks the [`Request`] for a key's text, and only when something needs that text.
+//! Records decisions for operators, in the same way in every adapter. A [`Recorder`] is built off
+//! the fast path, and asks the [`Request`] for a key's text only when something needs that text.
 
 use std::sync::Arc;
 

@@ -1,11 +1,5 @@
-//! Samples decisions, for the latency metrics and for the admin API's list of the busiest keys.
-//!
-//! Reading the clock twice and formatting a key would slow every request down, so only one decision
-//! in `every` is measured. A host calls `is_due` before a decision. If that returns true, it
-//! records the duration in `latency`, and passes the findings to the recorder. A sampled key is
-//! weighted by `every`, so that the counts estimate all requests.
-//!
-//! Recording never locks or allocates, and several processes can share the memory.
+//! Samples decisions, since reading the clock twice and formatting a key would slow every request
+//! down. Recording never locks or allocates, and several processes can share the memory.
 
 pub(crate) mod disclosure;
 mod keys;

@@ -1,14 +1,6 @@
-//! Encrypts (*seals*) the text of a denied key, for peers and for the state file. spec: ban-9,
+//! Encrypts the text of a denied key under the counter secret, so that an eavesdropper on gossip
+//! cannot read it. The counter key is the nonce, and the tag follows the ciphertext. spec: ban-9,
 //! ban-11
-//!
-//! Gossip otherwise carries only hashes of keys. To list who was denied, members also share the
-//! text, such as `user=ann`, which an eavesdropper must not read. They encrypt it under the
-//! *counter secret*, which all members already have in order to hash keys.
-//!
-//! The cipher is AES-128-GCM-SIV, with a key derived from the secret, and the counter key as the
-//! nonce. A sealed text is the ciphertext followed by the tag. If no secret is configured, the
-//! secret follows from the cluster id, and anyone could decrypt the text. A text that may be a
-//! credential then gets the prefix [`UNSENT`], which tells gossip to keep it on this member.
 
 use aes_gcm_siv::aead::AeadInOut as _;
 use aes_gcm_siv::{Aes128GcmSiv, KeyInit as _};
@@ -40,6 +32,9 @@ fn cipher(hasher: &KeyHasher) -> Option<Aes128GcmSiv> {
 }
 
 /// Seals a text, which is shortened to fit. Does not allocate.
+///
+/// If no secret is configured, anyone could decrypt the text. A possible credential then gets the
+/// prefix [`UNSENT`], which tells gossip to keep it on this member.
 pub fn seal(hasher: &KeyHasher, key: Key, text: &str) -> Option<Sealed> {
     let mut sealed = Sealed::new();
     if secret::is_public(hasher) && may_be_credential(text) {

@@ -1,12 +1,7 @@
 //! Spreads the buckets of a cache over stages of growing size, so that few entries touch few pages.
 //!
-//! The caches of events and billing are allocated at their full size, but a page takes memory only
-//! once it is touched. Plain hashing would scatter even a few entries over as many pages.
-//!
-//! So an entry has one bucket in each stage, and goes to a later stage only if its buckets in the
-//! earlier stages are full. With 8,192 buckets, the stages have 128, 512, 2,048 and 5,504. A *way*
-//! (one position in a bucket) that was used never becomes unused again. So a search can end at the
-//! first bucket with an unused way, and reads no page of a stage that nothing has needed.
+//! An entry goes to a later stage only if its buckets in the earlier stages are full. A way that
+//! was used never becomes unused again, so a search can end at the first bucket with an unused way.
 
 /// Where the stages start, in 64ths of the buckets. Each is about four times as large as the last.
 const STARTS: [usize; 5] = [0, 1, 5, 21, 64];

@@ -1,18 +1,8 @@
-//! The totals behind the console's chart: what a member and each of its rules have allowed, delayed
-//! and denied, in steps that cover the last day.
+//! The totals behind the console's chart, in steps that cover the last day.
 //!
-//! Requests add nothing here. Once in every step of five seconds, the counters that requests raise
-//! anyway are read, and their growth is added to the `rings`, which are ring buffers of steps. A
-//! thread that wakes anyway does that: the gossip thread, gabiond's file watcher, or the Envoy
-//! module's ticker. The admin console takes a reading of its own first, so its totals are exact.
-//!
-//! nginx and the library have no such thread without gossip. They use the thread `gabion-totals`,
-//! which reads while the counters grow. It sleeps once they stand still, because an idle member
-//! must not wake up. Requests must not pay for waking it, so the console or a scrape of the metrics
-//! does that. Growth that is found late is spread evenly over the time in which it can have
-//! happened, and the console says so.
-//!
-//! A reload can replace the counters, so [`Timeline::switch`] reads both the old and the new.
+//! Requests add nothing here: a thread that wakes anyway reads their counters in every step. Where
+//! there is none, `gabion-totals` does, and sleeps while they stand still, because an idle member
+//! must not wake up. Requests must not pay for waking it, so the console or a scrape does that.
 
 mod rings;
 #[cfg(test)]

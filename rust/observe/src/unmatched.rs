@@ -1,14 +1,5 @@
-//! Reports requests that no rule can match, since a misspelt name switches a limit off.
-//!
-//! A request comes with named values, and a rule applies only if it finds the names that it needs.
-//! If a program sends `usr` for `user`, every request is allowed. The limiter therefore calls
-//! `Seen::report` for each request that matched no rule.
-//!
-//! The report names the nearest rule, and the keys that it needs. Most rules must match the whole
-//! list of names that was sent (a descriptor), whereas a rule with `match: request` picks
-//! attributes from the list and ignores the rest. A request that only has other values than a rule
-//! selects is normal, and is not reported. Clients can choose names, so the log is bounded: each
-//! set of names is examined once in ten minutes, and at most 32 sets in that time.
+//! Reports requests that no rule can match, since a misspelt name switches a limit off. Clients can
+//! choose names, so each set of names is examined once in ten minutes, and at most 32 sets.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

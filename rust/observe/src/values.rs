@@ -1,7 +1,5 @@
-//! Counts verdicts for each value of an attribute, for the rule option `metric_values`.
-//!
-//! Clients can choose values, so the counts are in a hash table of a fixed size. The table is made
-//! of atomic words, which nginx's workers can share, and a decision neither locks nor allocates.
+//! Counts verdicts for each value of an attribute, for `metric_values`. Clients can choose values,
+//! so the table has a fixed size. It is shared atomic words, and no decision locks or allocates.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};

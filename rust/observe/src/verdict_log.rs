@@ -1,7 +1,4 @@
-//! Writes the log lines for denials, and for all decisions at the level `debug`.
-//!
-//! Values that look like credentials are masked, in keys and in fields. Callers throttle the denial
-//! lines of each rule, and each line says how many were suppressed before it.
+//! Writes the log lines for denials, and for all decisions at `debug`, with credentials masked.
 
 mod queue;
 

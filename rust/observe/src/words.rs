@@ -1,10 +1,5 @@
-//! Helpers for data that is kept in a [`RawMem`], an array of atomic words that the processes of a
-//! member can share.
-//!
-//! The history, the samples and the events keep their data in this form, so that nginx's workers
-//! can write it without a lock. Each word is atomic, but a text of several words is not. A caller
-//! that needs a consistent text must detect a concurrent write itself, for example by a tag that it
-//! reads before and after. `at` is always the index of a word.
+//! Helpers for data in the atomic words of a [`RawMem`]. A text of several words is not atomic, so
+//! a caller that needs a consistent text must detect a concurrent write itself.
 
 use std::alloc::{Layout, handle_alloc_error};
 

@@ -1,9 +1,5 @@
-//! Warns about requests that escape a `concurrency` rule because they have 0 hits. spec: slt-13
-//!
-//! A check with 0 hits and no estimate only reads its counter, and takes no concurrency slot. That
-//! is intended if the whole call only reads. But if another rule charges the same request, or
-//! reserves an estimate for it, the request is real, and the concurrency rule silently fails to
-//! limit it.
+//! Warns about requests that escape a `concurrency` rule because they have 0 hits, which is
+//! intended only if the whole call only reads. spec: slt-13
 
 use gabion_driver::monotonic_ns;
 use gabion_pipeline::{Batch, Check};

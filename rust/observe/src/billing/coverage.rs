@@ -1,25 +1,5 @@
 //! Works out since when each billed rule has been counted, so that a usage export can say that it
-//! lacks a part of a period. spec: use-9
-//!
-//! A rule that is added or changed on the 10th has no counts for the first nine days of the month.
-//! No single member knows those times for the whole cluster, so they are kept in registers.
-//!
-//! Each rule has up to three registers, each with a pair of numbers. The greater pair wins a merge,
-//! so a time is inverted (`!`) where the earliest must win.
-//!
-//! - The *start* has the inverted second since which the rule is counted, and 1 if the member
-//!   that began then had no usable state file, or else 0.
-//! - The *interruption* exists once another rule has replaced this rule at some member. It has the
-//!   start of that successor, and the inverted second at which a member with the old rule first saw
-//!   that. The old rule lacks hits between the two.
-//! - The *overlap* has the last second at which a member still had the replaced rule. The successor
-//!   lacks that member's hits until then.
-//!
-//! The results are copied to [`RuleNotes`], where the process that serves an export can read them.
-//!
-//! The node calls all these registers `former_keys`, because the record was first made for keys
-//! that have left a list. Its field `lookup` tells the kinds apart. A rule's id is that of its
-//! counters, so a change that starts new counters makes it another rule.
+//! lacks a part of a period. No single member knows that, so it is kept in registers. spec: use-9
 
 use std::collections::BTreeSet;
 
@@ -45,22 +25,29 @@ fn name_of(tracked: &Tracked) -> u64 {
 }
 
 /// The id of a rule's start register. The ids of its other two registers each invert one half.
+///
+/// The register has the inverted second since which the rule is counted, and 1 if the member that
+/// began then had no usable state file, or else 0.
 fn start_id(rule: u64) -> Key {
     Key::new(rule >> 32, rule)
 }
 
+/// The id of the register that exists once another rule has replaced this rule at some member. It
+/// has the start of that successor, and the inverted second at which a member with the old rule
+/// first saw that. The old rule lacks hits between the two.
 fn interruption_id(start: Key) -> Key {
     Key::new(!start.a, start.b)
 }
 
-/// The id of the register with the last time at which a member still had a replaced rule.
+/// The id of the register with the last time at which a member still had a replaced rule. The
+/// successor lacks that member's hits until then.
 fn overlap_id(start: Key) -> Key {
     Key::new(start.a, !start.b)
 }
 
 /// The registers of a policy's rules, for one exchange with the node.
 pub(super) struct Registers<'a> {
-    /// The lookups (lists of customers), each with the ids of the rules that bill its keys.
+    /// The lookups, each with the ids of the rules that bill its keys.
     pub(super) lookups: &'a [Tracked],
     pub(super) notes: &'a RuleNotes,
     /// Reads and merges the node's registers.

@@ -1,17 +1,4 @@
-//! Connects billing to the gossip node, which replicates its records and saves them in the state
-//! file. spec: use-8
-//!
-//! Each call merges the names that peers have sent, and gives the node the names that have changed
-//! here.
-//!
-//! Less often, a *review* updates the node's registers. They say what an export may lack: names
-//! that found no memory, times whose hits were not counted or saved (*lapses*), and the time before
-//! each rule's start. A review is due:
-//!
-//! - when a list or a register has changed;
-//! - after a sweep, which searches the counters for customers without a name;
-//! - after a *miss*, which is a request that found no entry because a list was incomplete;
-//! - at the start of each billing period, and otherwise once a minute.
+//! Connects billing to the gossip node, which replicates its records and saves them. spec: use-8
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -55,8 +42,8 @@ struct Exchange {
     due_s: u64,
 }
 
-/// What a driver (the gossip thread's loop) calls to share the customers of these rules.
-/// `hides_values` keeps their keys out of gossip.
+/// What a driver calls to share the customers of these rules. `hides_values` keeps their keys out
+/// of gossip.
 pub(crate) fn exchange(
     rules: &RuleTable,
     hasher: &KeyHasher,
@@ -159,7 +146,8 @@ impl Exchange {
         true
     }
 
-    /// Returns what is known of the former keys of each lookup, or `None` if no review was due.
+    /// A *review* updates the node's registers, which say what an export may lack. Returns what is
+    /// known of the former keys of each lookup, or `None` if no review was due.
     fn review_if_due(&mut self, node: &mut Node, now: &Circumstances) -> Option<Vec<KnownKeys>> {
         let now_s = now.cluster_ns / SECOND_NS;
         let has_swept = self.sweep_if_due(node, now);

@@ -1,21 +1,8 @@
-//! Shares *lapses* with the peers and the state file. A lapse is a span of time whose hits were not
-//! counted or not saved. A usage export must say that it is incomplete for that time. spec: use-14
-//!
-//! There are two causes. A request *misses* if it finds no entry in a lookup because the member
-//! lacks a part of the list. And hits are *unsaved* if a member could not write its state file
-//! before it stopped.
-//!
-//! Each lapse is a register with the pair of its last and its first second. The greater pair wins a
-//! merge, so a lapse that goes on grows. The gossip thread calls these functions to write the
-//! member's own lapses to the registers, and to copy all lapses to `RuleNotes`, where exports read
-//! them.
-//!
-//! The node calls all such registers `former_keys`, and `LAPSES` in their field `lookup` marks this
-//! kind.
+//! Shares each [`Lapse`] with the peers and the state file, as a register with its last and its
+//! first second, so that a lapse that goes on grows. spec: use-14
 //!
 //! A lapse of misses concerns a rule if the lookup gives its price, or the key or conditions of
-//! that rule or of a rule that replaces it. A lapse of unsaved hits is void if any member has run
-//! since before its end.
+//! that rule or of a rule that replaces it.
 
 use std::ops::RangeInclusive;
 

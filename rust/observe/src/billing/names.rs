@@ -1,17 +1,4 @@
-//! Decides when a customer's name is written, and tells a usage export what the names say.
-//! spec: use-7
-//!
-//! A name is an entry of a lookup with a time, which its `Stamp` holds. A request writes it once in
-//! each *round*, which is the rule's period or at least an hour, so the name stands for usage until
-//! the end of that round (`note_count`). A member that sees a named entry leave its list gives the
-//! name that time instead (`note_change`). An export lists the present entries, and then the named
-//! entries that the list no longer has (`former_entries`).
-//!
-//! A peer can *withhold* the text of a name, as for a credential, and send only its hashes. Such a
-//! name is explained by any known entry with the same hashes. Otherwise the export reports a gap.
-//!
-//! `Names::update` calls its closure with the entry's present stamp, and keeps the later of that
-//! and the result.
+//! Decides when a customer's name is written, and tells an export what the names say. spec: use-7
 
 use std::collections::BTreeMap;
 
@@ -33,8 +20,8 @@ const LAG_S: u64 = 60;
 const UNCOUNTED_KEPT_S: u64 = 600;
 /// How many such entries are kept from one change. A purge of dormant keys must not take memory.
 const UNCOUNTED_MAX: usize = 1_024;
-/// The same before the first *sweep*, which searches the counters for customers without a name. It
-/// may find that an earlier release has counted these entries.
+/// The same before the first sweep, which may find that an earlier release has counted these
+/// entries.
 const UNCOUNTED_MAX_AT_START: usize = 65_536;
 
 /// A key of a lookup with a value that it has had.

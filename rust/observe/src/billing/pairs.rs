@@ -1,29 +1,22 @@
-//! Stores billing's shared facts, such as since when a rule is counted, as pairs of numbers that
-//! members replicate and save.
-//!
-//! The gossip node replicates small records, called *registers*, for keys that have left a lookup's
-//! list ([`FormerKey`]). Billing reuses them for its other facts, so those need no message of their
-//! own. Such a register has a `left_s` (time of leaving) of 0, and two big-endian numbers in
-//! `sealed`, where a former key has its encrypted text.
-//!
-//! The greater pair wins a merge, so members agree whatever the order of their updates. A time of
-//! which the earliest must win is therefore stored inverted.
+//! Stores billing's shared facts as pairs of numbers, in the node's registers for former keys, so
+//! that they need no message of their own. The greater pair wins a merge, whatever the order of
+//! updates, so a time of which the earliest must win is stored inverted.
 
 pub(super) use gabion_node::LAPSES;
 use gabion_node::Node;
 use gabion_rule::Key;
 use gabion_wire::FormerKey;
 
-/// A *lookup* is a list of customers, and a former key's register has the hash of its name. In
-/// place of that hash, these constants say what kind of register it is. This kind records that one
-/// rule has replaced another.
+/// A former key's register has the hash of its lookup's name. In place of that hash, these
+/// constants say what kind of register it is. This kind records that one rule has replaced another.
 pub(super) const INTERRUPTED: u64 = u64::from_be_bytes(*b"replaced");
 /// The versions of a lookup's list.
 pub(super) const VERSIONS: u64 = u64::from_be_bytes(*b"versions");
 /// A lookup's new entries, which only release 0.4 writes.
 pub(super) const ARRIVALS: u64 = u64::from_be_bytes(*b"arrivals");
 
-/// Decodes the pair of a register.
+/// Decodes the pair of a register, which has a `left_s` of 0, and two big-endian numbers in
+/// `sealed`.
 pub(super) fn pair_of(register: &FormerKey) -> Option<(u64, u64)> {
     let (first, rest) = register.sealed.split_first_chunk()?;
     Some((

@@ -1,13 +1,5 @@
-//! Encodes and encrypts (*seals*) the names of customers, for peers and for the state file.
-//! spec: wire-103
-//!
-//! The gossip node treats names as opaque bytes: it gets them through `NameSource`, and what it
-//! receives goes to `Sealer::merge`.
-//!
-//! Names are sent in batches, each encrypted under the secret that hashes counter keys. If none is
-//! configured, that secret follows from the cluster id and is thus *public*. A key that may be a
-//! credential is then *withheld*: peers get only its hashes. The state file always has the full
-//! text.
+//! Encodes and encrypts the names of customers, for peers and for the state file. Under a public
+//! secret, peers get only the hashes of a key that may be a credential. spec: wire-103
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;

@@ -1,16 +1,9 @@
-//! Stores the names of one member, in atomic words that nginx's worker processes can share.
+//! Stores the names of one member, in atomic words that nginx's workers can share. spec: use-7
 //!
-//! Requests write names, the gossip thread sends those that have changed, and exports scan them
-//! all. spec: use-7
-//!
-//! Since requests write here, nothing locks or allocates, and a worker that crashes leaves nothing
-//! stuck. The memory has three parts: a header of `Word`s, a hash index, and an arena to which
-//! *records* are appended. A record's *place* is the index of its first word. Only a record's
-//! [`Stamp`], which has its times, changes, until the record has expired and another name reuses
-//! it. The stamp is one word, so it also serves as the record's sequence lock.
-//!
-//! Two writers can each add a record for the same name. Readers take the later time of the two, and
-//! the record that is not renewed expires.
+//! Requests write here, so nothing locks or allocates, and a crash leaves nothing stuck. The memory
+//! has a header of `Word`s, a hash index, and an arena of records. Only a record's [`Stamp`]
+//! changes until it is reused, so that word is also its sequence lock. Two writers can each add a
+//! record for one name: readers take the later time, and the other record expires.
 
 use std::fmt;
 use std::hash::Hasher as _;
@@ -45,13 +38,11 @@ pub(super) enum Word {
     Used,
     /// Takes a new value after a record has changed, so that the gossip thread scans only then.
     Changes,
-    /// Cluster time (the clock on which members agree, and by which periods end) minus the host's
-    /// time. A negative offset wraps.
+    /// Cluster time minus the host's time. A negative offset wraps.
     ClockOffsetMs,
     /// When a name last found no room, at this member or at a peer.
     LostS,
-    /// The number of loaded lookups at the last *sweep*, which searches the counters for customers
-    /// without a name. It is 0 before the first sweep.
+    /// The number of loaded lookups at the last sweep. It is 0 before the first sweep.
     Swept,
 }
 
@@ -163,6 +154,7 @@ pub(super) struct Name<'t> {
 #[derive(Clone, Copy)]
 struct Record<'m> {
     memory: &'m RawMem,
+    /// The index of its first word.
     place: u32,
 }
 

@@ -1,9 +1,8 @@
 //! Finds the customers that have usage but no name, and names them. That search is a *sweep*.
 //!
-//! A request normally records its customer's name. But the counts that release 0.4 has stored have
-//! no names, and a member records none until its list has a customer who has just signed up. A
-//! sweep repairs that. It computes the counter key of each given entry, and names the entry if that
-//! counter exists.
+//! The counts that release 0.4 has stored have no names, and a member records none until its list
+//! has a customer who has just signed up. A sweep repairs that. It computes the counter key of each
+//! given entry, and names the entry if that counter exists.
 //!
 //! A member sweeps the keys that arrive in a list or leave it, since a customer may have called
 //! before the list had it. It sweeps all entries when it first has its counts. That includes the
@@ -90,7 +89,6 @@ impl Sweep<'_> {
         lookup: &Tracked,
     ) -> Option<()> {
         let rule = member.table().rule(index)?;
-        // A zone is one counter table, of which nginx can have several.
         let (zone, index_in_zone) = member.locate(index);
         let table = member.counters(zone)?;
         // A counter can have several rows in the table, which share the first half of its key

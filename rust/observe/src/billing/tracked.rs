@@ -1,13 +1,4 @@
 //! Finds the lookups whose keys are customers, and the rules that bill them. spec: use-7
-//!
-//! An attribute *follows* from another if it is that attribute, or is derived from it.
-//!
-//! A rule is billed by a lookup if it meets two conditions. Everything that it counts by follows
-//! from the lookup's keys. And it has periods (fixed windows), has a limit by key, or lasts an hour
-//! or more.
-//!
-//! [`Tracked`] is computed from the policy, and has what the rest of billing needs to know about
-//! one such lookup.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -95,7 +86,8 @@ pub fn counts_by(rules: &RuleTable, rule: &Rule, name: &str) -> bool {
     parts.any(|part| rules.scope(rule).follows(&part.key, name.as_bytes()))
 }
 
-/// Whether a rule is billed by the values of the attribute `from`.
+/// Whether a rule is billed by the values of the attribute `from`: all that it counts by is that
+/// attribute or is derived from it, and it has periods or tiers, or lasts an hour or more.
 fn is_billed_by(rules: &RuleTable, rule: &Rule, from: &str) -> bool {
     let mut keys = rule.descriptors.iter().map(|descriptor| &descriptor.key);
     // `descriptors` are the parts of the rule's key, and `tiers` are its limits by key. A rule

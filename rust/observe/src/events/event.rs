@@ -1,8 +1,5 @@
 //! One event: its fields, its id, and its forms in the log and in JSON.
 //!
-//! An event is logged, and posted as JSON to the policy's receiver. Several members can report the
-//! same thing, so the id is a hash of what happened, by which the receiver can drop repeats.
-//!
 //! Each event is logged once, at a level that its host shows by default, and only failures can be
 //! throttled. Credentials in keys are masked, and so are the random words of a posted message.
 // defines: evt-6
@@ -46,13 +43,13 @@ pub enum Kind {
     KeyReset,
     /// An operator has reset all counters of a limiter.
     LimiterReset,
-    /// An operator has changed a flag, which switches rules on or off.
+    /// An operator has changed a flag.
     FlagSet,
     /// A new configuration is active.
     Reloaded,
     /// A new configuration was refused.
     ReloadRefused,
-    /// The list of a lookup, which maps keys to values such as plans, could not be loaded.
+    /// A lookup's list could not be loaded.
     LookupFailed,
     /// A lookup's list has loaded after a failure.
     LookupRecovered,
@@ -143,8 +140,7 @@ pub struct Event {
     /// Whether the rule only reports what it would do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) dry_run: Option<bool>,
-    /// The new reset generation: a number that each reset of a limiter raises, which gives the
-    /// limiter fresh counters.
+    /// The limiter's new reset generation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub era: Option<u32>,
     /// The flag that was set.

@@ -1,12 +1,5 @@
 //! Passes undelivered events from an nginx worker that a reload has replaced to a worker that goes
-//! on. spec: evt-9
-//!
-//! If the webhook is down during a reload, those events would end with their worker.
-//!
-//! The master creates a socket pair before it forks, so every worker has both ends. The old worker
-//! sends its outbox in datagrams, called *parcels*, and whichever worker reads a parcel first posts
-//! its events. A count in shared memory says how many parcels are unread. It spares the readers a
-//! system call, and tells the sender when it is done.
+//! on. If the webhook is down, they would otherwise end with their worker. spec: evt-9
 
 use std::io;
 use std::os::unix::net::UnixDatagram;
@@ -23,7 +16,9 @@ const PARCEL_BYTES_MAX: usize = 64 << 10;
 /// The time between two attempts of `wait_until`.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// A channel of which all processes of a member have both ends.
+/// A channel of which all processes of a member have both ends, since the master creates it before
+/// it forks. A shared count of unread parcels spares the readers a system call, and tells the
+/// sender when it is done.
 pub(super) struct Handover {
     sender: UnixDatagram,
     receiver: UnixDatagram,
@@ -48,8 +43,8 @@ impl Handover {
         self.is_leaving.store(true, Ordering::Relaxed);
     }
 
-    /// Takes what others have handed over, unless this process is ending or has no webhook
-    /// (*receiver*) to post it to. Returns whether there was anything.
+    /// Takes what others have handed over, unless this process is ending or has no webhook to post
+    /// it to. Returns whether there was anything.
     pub(super) fn accept(&self, outbox: &Outbox, memory: &Memory) -> bool {
         !self.is_leaving.load(Ordering::Relaxed)
             && outbox.has_receiver()

@@ -1,24 +1,7 @@
-//! The state that requests consult to report thresholds, and the member's counts of events.
+//! The caches that requests consult to report thresholds, and the member's counts of events.
 //!
-//! Each threshold of `notify` is reported only once in a period, so a request must know what its
-//! key has reported already.
-//!
-//! The state is kept in atomic words, so that nginx's workers can share it and a worker that
-//! crashes cannot leave it locked. The constants below are indexes of words. Besides the counts,
-//! the state has three caches:
-//!
-//! - [`MarkCache`] has each key's *mark*: the highest threshold that it has reported in its period.
-//! - [`ResetCache`] has the time at which an operator last reset each key. A reset lets the key
-//!   report its thresholds again.
-//! - [`NameCache`] has the texts of keys. A cost that is charged after the response has only the
-//!   key's hash, but its event needs the text.
-//!
-//! Each cache is set-associative: a key hashes to a bucket of eight entries (ways), and a full
-//! bucket evicts its oldest entry.
-//!
-//! A *tag* is a part of a key's hash, which stands for the key in an entry. The caches of marks and
-//! names give a key several buckets, and `buckets_of` goes on to the next only while they are full,
-//! so that a few keys touch only a few pages.
+//! They are atomic words, so that nginx's workers can share them and a crash cannot leave them
+//! locked. A key hashes to a bucket of eight ways, and a full bucket evicts its oldest entry.
 
 use std::ops::Range;
 use std::sync::OnceLock;

@@ -1,7 +1,4 @@
-//! Holds the events, such as bans and reloads, that wait to be posted to the policy's receiver, in
-//! bounded memory.
-//!
-//! This file is the queue and its retry policy, and does no network I/O.
+//! Holds the events that wait to be posted to the policy's receiver, in bounded memory.
 //!
 //! Events are posted in order, as JSON arrays, and again with exponential backoff until the
 //! receiver answers 2xx. If a reload changes the receiver, the waiting events go to the new one. If

@@ -1,12 +1,9 @@
-//! The thread that posts events, such as bans and reloads, to the policy's receiver.
+//! The thread that posts events. It starts when a policy first names a receiver, and runs its own
+//! single-threaded tokio runtime, since the host may have none.
 //!
-//! This thread is started when a policy first names a receiver, and runs its own single-threaded
-//! tokio runtime, since the host may have none.
-//!
-//! It takes batches from the outbox, in order, and posts each as a JSON array. Only a 2xx answer
-//! counts as delivered, and the outbox retries anything else. Redirects are not followed. The token
-//! and the URL beyond its port are never logged or shown, since either can be a secret. The outbox
-//! describes what happens to waiting events at a reload.
+//! It posts the outbox's batches in order, each as a JSON array. Only a 2xx answer counts as
+//! delivered, and the outbox retries anything else. Redirects are not followed. The token and the
+//! URL beyond its port are never logged or shown, since either can be a secret.
 // defines: evt-7
 
 use std::time::Duration;

@@ -1,8 +1,4 @@
-//! A bounded queue from requests to the thread that logs events.
-//!
-//! A request must not block on the log, so it leaves what it has to report here, such as a ban or a
-//! reached threshold. Pushing takes no lock. If the queue is full, the entry is refused, and the
-//! caller counts the loss.
+//! A bounded, lock-free queue to the thread that logs events, so that no request blocks on the log.
 
 use crossbeam_queue::SegQueue;
 

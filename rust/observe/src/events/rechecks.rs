@@ -1,18 +1,14 @@
-//! Reads a key's usage again, once the counts of peers have arrived, so that no threshold is
-//! missed.
+//! Reads a key's usage again, once the counts of peers have arrived.
 //!
 //! Requests at several members can reach a threshold together, without any of those members seeing
-//! it, because gossip takes time.
-//!
-//! So in a member with gossip, a key's first request in each 2^30 ns (about a second), or under a
-//! new limit, queues a *recheck*. The thread that logs events runs the recheck that long and two
-//! heartbeats (gossip intervals) later, and reports thresholds as a request would. It skips the
-//! recheck if a later request has queued another.
+//! it, because gossip takes time. So in a member with gossip, a key's first request in each 2^30 ns
+//! (about a second), or under a new limit, queues a *recheck*. The thread that logs events runs the
+//! recheck that long and two heartbeats later, and reports thresholds as a request would. It skips
+//! the recheck if a later request has queued another.
 //!
 //! Rechecks run early when the member stops, or when 131,072 of them wait. A recheck does nothing
 //! if the period or the rule has changed. A recheck also does nothing if the rule has tiers and any
-//! lookup list (such as customers and their plans) has changed, since the limit that the recheck
-//! has recorded may then be wrong.
+//! list has changed, since the limit that the recheck has recorded may then be wrong.
 // defines: evt-10
 
 use std::collections::VecDeque;

@@ -1,16 +1,12 @@
 //! Reports the thresholds of rules with `notify`, such as "this key has used 80% of its limit".
 //!
-//! Requests call `Shared::report` after their decision. It turns a newly reached threshold into an
-//! event for the log and the policy's webhook, for example to warn a customer.
-//!
 //! A key's level is its charged hits, less refunds, as a share of its own limit, rounded down. The
-//! level is read after each decision and each late charge (one made after the response) of a rule
-//! that is enforced or a dry run. It excludes reservations (the estimated costs of requests in
-//! flight), and the hits of a request that another rule denies. If the limit denies the request, or
-//! would, the level is 100%. That does not hold if only reservations or the member's share of a
-//! strict limit deny the request, or if its cost is above the whole limit, since the key may then
-//! have quota left. A refund, a request that fails open, and a key that is unlimited, closed (by a
-//! limit of 0), exempt or banned have no level.
+//! level is read after each decision and each late charge of a rule that is enforced or a dry run.
+//! It excludes reservations, and the hits of a request that another rule denies. If the limit
+//! denies the request, or would, the level is 100%. That does not hold if only reservations or the
+//! member's share of a strict limit deny the request, or if its cost is above the whole limit,
+//! since the key may then have quota left. A refund, a request that fails open, and a key that is
+//! unlimited, closed (by a limit of 0), exempt or banned have no level.
 //!
 //! Each threshold is reported once in each period, which is the fixed window of the rule's length
 //! that holds the decision. For that, the member keeps a *mark* with the highest threshold that a

@@ -1,17 +1,8 @@
-//! Notes what sampled requests have shown about their clients' addresses, in order to warn an
-//! operator who bans or exempts a network. spec: ban-21, ban-22
+//! Notes what samples have shown about clients' addresses, to warn an operator whose ban or
+//! exemption of a network would miss its target or hit a proxy. spec: ban-21, ban-22
 //!
-//! Such a command can miss its target, as when requests carry no client address. It can also hit a
-//! *proxy*: an address that counts as the client, although its requests forward other addresses. A
-//! ban of a load balancer would block everyone behind it. Each sampled request, described by a
-//! `Caller`, therefore records some facts, which hold for ten minutes. The admin API calls
-//! [`History::caveat`] and its siblings to turn them into warnings.
-//!
-//! A fact is one atomic word of the history's header block, and the constants below are the indexes
-//! of those words. A fact has the second of monotonic time at which it expires, above a prefix
-//! length of 8 bits. So `700 << 8 | 24` means "until second 700, a /24". To *raise* a word is to
-//! store the greater of its old and a new value. Since the time is in the upper bits, that renews
-//! the fact. Some facts are followed by an address in two words.
+//! A *fact* is one atomic word, with the monotonic second at which it expires above a prefix
+//! length: `700 << 8 | 24` means "until second 700, a /24". The greater word thus renews a fact.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::ops::Range;

@@ -1,5 +1,4 @@
-//! Keeps the member's events of the last day, such as bans and reloads, for the admin API's
-//! history.
+//! Keeps the member's events of the last day, for the admin API's history.
 //!
 //! They are stored as JSON in ring buffers of atomic words, which nginx's workers share. No lock is
 //! taken: a writer clears a slot's number while it writes, and a reader discards a slot whose

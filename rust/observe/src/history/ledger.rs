@@ -1,9 +1,4 @@
-//! Remembers the keys that were denied or slowed down in the last day, so that an operator can ask
-//! the admin API whether, when and why a client was limited.
-//!
-//! Requests write to the ledger as they are decided. It is an array of atomic words, which nginx's
-//! workers share, and the constants below are offsets into it. A row's *tag* is the word that
-//! identifies its key, rule and result.
+//! Remembers the keys that were denied or slowed down in the last day, in shared atomic words.
 //!
 //! The ledger has a row for each *spell*: a run of requests of one key under one rule, with one
 //! result ([`Kind`]) and at most one banned network, and without a pause of more than an hour. A
@@ -72,7 +67,8 @@ const BODY_WORDS: usize = NETWORK + NETWORK_BYTES / 8;
 /// so that those rows can be evicted first.
 const NOT_OF_NETWORK: u64 = 1;
 
-// The special tags. An unused row has 0, and the tag of a current spell has its highest bit set.
+// A row's tag identifies its key, rule and result, and has its highest bit set. These are the
+// special tags, besides the 0 of an unused row.
 const WRITING: u64 = 1;
 /// A spell that a pause has ended. Readers still see it, but requests no longer find it.
 const ENDED: u64 = 2;
@@ -318,8 +314,7 @@ impl Ledger {
         ] {
             self.0.swap(at + word, value);
         }
-        // An index without a rule is a *limit override*: a limit that the request has brought
-        // along.
+        // An index without a rule is a limit override.
         let rule = occasion.rules.rule(occasion.rule);
         let domain = name::<DOMAIN_BYTES>(rule.map_or(OVERRIDE_DOMAIN, |rule| &rule.domain));
         let rule = name::<NAME_BYTES>(rule.map_or("override", |rule| &rule.name));

@@ -1,9 +1,5 @@
 //! Finds the busiest networks of clients, so that an operator can see which one to ban.
 //!
-//! This uses the space-saving *sketch* that also finds the busiest keys. It has a fixed number of
-//! entries, and a new network replaces a little-used entry and inherits its count as a possible
-//! error.
-//!
 //! A sampled request to which a rule applies counts once for its client's /24, or /48 in IPv6. The
 //! client is the address that a ban of a network is compared with. The networks have a sketch of
 //! their own ([`KeySketches`]) with 128 entries, whose counts halve every minute. A member that

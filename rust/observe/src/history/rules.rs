@@ -1,13 +1,6 @@
-//! Keeps a few numbers for each rule, for the admin API's pages: its delays, the requests that
-//! lacked its key, since when it is counted, and when the history last lost one of its denials.
-//!
-//! Requests and the gossip thread write these numbers, and in nginx another process may read them.
-//! So they are kept in atomic words that processes share, which outlive reloads.
-//!
-//! The words form a hash table with linear probing. A slot has 16 words, of which the first is the
-//! id of its owner. The owner is usually a rule, by its `rule_id`, but queues and lookups (lists of
-//! customers) have slots too. A slot is claimed by the first write and never freed. If 32 probes
-//! find no slot, the write is dropped, and reads give 0.
+//! Keeps a few numbers for each rule, queue and lookup, for the admin API's pages. They are in a
+//! hash table of shared atomic words, with linear probing, whose rows are never freed. If 32 probes
+//! find no row, a write is dropped, and reads give 0.
 
 mod lapses;
 mod presence;
@@ -27,7 +20,7 @@ const PROBES: usize = 32;
 // The words of a slot.
 /// The id of the slot's owner; 0 if the slot is unused.
 const OWNER: usize = 0;
-/// The end of the rule's latest record that the *ledger*, the history of denied keys, lost early.
+/// The end of the rule's latest record that the ledger has lost early.
 const LOST_S: usize = 1;
 /// The requests that the rule has delayed. The next word has the sum of their delays.
 const DELAYS: usize = 2;
@@ -195,9 +188,8 @@ impl RuleNotes {
         (self.get(rule, DELAYS), self.get(rule, DELAYED_MS))
     }
 
-    /// Counts a request that has waited in a fair queue, which serves its tenants in turn. A
-    /// request has a *tenant* if it has a value for the queue's `fair_by`. Many waiters without a
-    /// tenant suggest that `fair_by` names an attribute which requests lack. Returns the new
+    /// Counts a request that has waited in a fair queue. Many waiters without a tenant suggest that
+    /// `fair_by` names an attribute which requests lack. Returns the new
     /// [`RuleNotes::without_tenant`].
     pub(super) fn add_waiter(&self, queue: u64, has_tenant: bool) -> u64 {
         let Some(at) = self.claim(queue) else {

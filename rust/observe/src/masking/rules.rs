@@ -1,13 +1,5 @@
-//! Masks the credentials that a rule names literally, such as an API key in `except_if`, wherever
-//! the rule is shown. Each value is judged as it would be in a key.
-//!
-//! A rule's description is formatted elsewhere. This module formats the pieces that hold values
-//! once more, as [`Fragment`]s, finds them in the description, and replaces them with their masked
-//! form.
-//!
-//! Rules are shown in logs, metrics and admin pages, whose readers need not have the admin token.
-//! Besides descriptions, this module masks the reasons that `explain` gives for skipping a rule,
-//! and rule names that were generated from a rule's values.
+//! Masks the credentials that a rule names literally, since its readers need not have the admin
+//! token. The pieces that hold values are formatted again, and replaced in the rule's description.
 
 use std::collections::BTreeSet;
 
@@ -205,8 +197,7 @@ pub fn mask_generated_names(policy: &mut Policy) {
     }
 }
 
-/// The value that one entry of a rule's descriptor requires, if it has a *random word*: a run of
-/// characters that looks generated, so that nobody could guess it.
+/// The value that one entry of a rule's descriptor requires, if it has a random word.
 pub fn random_literal(part: &DescriptorPattern) -> Option<&[u8]> {
     let (ValuePattern::Exact(value) | ValuePattern::Prefix(value)) = &part.value else {
         return None;

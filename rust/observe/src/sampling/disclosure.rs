@@ -1,7 +1,4 @@
-//! The setting that says how much of a rate-limit key appears in logs, metrics and admin pages.
-//!
-//! A key is made of a request's values, which can be credentials or personal data. The formatter of
-//! keys hashes values if this setting says so, and the module `masking` hides credentials.
+//! The setting that says how much of a key, which can hold credentials or personal data, is shown.
 
 /// The values of `observe.values` and `gabion_observe_values`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]

@@ -1,14 +1,8 @@
-//! Finds the busiest keys of each rule in fixed memory, with a space-saving sketch.
+//! Finds the busiest keys of each rule with a space-saving sketch, in shared atomic words.
 //!
-//! A rule's sketch has 128 slots in sets of 16, and a key's hash chooses its set. A new key
-//! replaces the least used key of its set, and inherits that count as its possible error. So a key
-//! with more than a sixteenth of its set's hits stays in the sketch. For example, a key that
-//! replaces a key with 7 hits, and then has 3, shows 10 hits with an error of 7.
-//!
-//! Counts halve every minute, so that they show recent use. No timer does that: the first sample
-//! after a half-life halves the stored counts, and a reader applies the halvings that are still
-//! due. The memory is atomic words, which processes can share. A sample that loses a race is
-//! dropped.
+//! A new key replaces the least used of the 16 keys in its set, and inherits that count as its
+//! possible error. So a key with more than a sixteenth of its set's hits stays. Counts halve every
+//! minute, at the next sample or reading. A sample that loses a race is dropped.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -213,8 +207,8 @@ impl KeySketches {
         None
     }
 
-    /// A slot's hits. They count as 0 if they are from another *reset generation*, a number that
-    /// rises when an operator resets the rule. Such slots are thus evicted first.
+    /// A slot's hits. They count as 0 if they are from another reset generation. Such slots are
+    /// thus evicted first.
     fn hits_in(&self, at: usize, generation: u32) -> u64 {
         if self.0.load(at + GENERATION) == u64::from(generation) {
             self.0.load(at + HITS)

@@ -1,8 +1,4 @@
-//! A histogram of how long sampled decisions took, which the metrics export.
-//!
-//! It has one atomic word for each bucket and one for the sum, so that requests record without a
-//! lock, and nginx's workers can share one histogram. If its memory could not be allocated, it
-//! records nothing.
+//! A lock-free histogram of how long sampled decisions took. Without its memory it records nothing.
 
 use std::time::Duration;
 

@@ -1,8 +1,4 @@
 //! Chooses the decisions whose duration and keys are sampled.
-//!
-//! Each thread counts down to its next sample, so most decisions only decrement a thread-local
-//! number. The distance between samples is random, because a fixed distance could fall in step with
-//! periodic traffic, and always pick the same client.
 
 use std::cell::Cell;
 use std::hint::cold_path;
@@ -16,7 +12,9 @@ thread_local! {
 /// Gives each thread's generator a different seed.
 static THREADS: AtomicU64 = AtomicU64::new(1);
 
-/// Whether to sample this decision. True once in `every` calls on average.
+/// Whether to sample this decision. True once in `every` calls on average. The distance is random,
+/// because a fixed distance could fall in step with periodic traffic, and always pick the same
+/// client.
 #[inline]
 pub fn is_due(every: u32) -> bool {
     STATE.with(|state| {

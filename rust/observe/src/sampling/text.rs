@@ -1,9 +1,5 @@
-//! Formats descriptors (a request's `key=value` pairs) as short strings, without allocating.
-//!
-//! Counters have only hashes, so this text is how a key appears in logs, metrics and admin pages.
-//! It is made on the request path, and stored in slots of a fixed size, so a long text is truncated
-//! with `...`. Clients choose the values, so control characters and invalid UTF-8 are escaped, and
-//! a value cannot forge a log line. If the operator asks for it, each value is replaced by a hash.
+//! Formats descriptors as short strings, without allocating. Clients choose the values, so control
+//! characters and invalid UTF-8 are escaped, and a value cannot forge a log line.
 
 use std::collections::hash_map::RandomState;
 use std::fmt::{self, Write as _};

@@ -1,16 +1,8 @@
-//! The ring buffers of a timeline, in memory that processes can share.
+//! The ring buffers of a timeline, in shared atomic words: a header, each row's owner, and the
+//! rows.
 //!
-//! A writer periodically passes `Readings` of ever-growing counters to `Locked::record`, which adds
-//! their growth to the *step* (interval of time) in which it happened.
-//!
-//! A rule takes a slot at its first request, so only the slots in use become resident. A slot has
-//! the counters as they were last read, and a ring of [`Totals`] for each [`Range`]. When all slots
-//! are taken, a new rule takes that of a rule which is no longer configured. Writers hold a lock
-//! that expires, so a worker that crashes cannot keep it. Readers take none.
-//!
-//! The memory is an array of atomic 64-bit words: a header, the id of each slot's owner, and then
-//! the slots. A *cell* is the four words of one step, and step `n` of a ring has cell `n` modulo
-//! the ring's length.
+//! A rule takes a row at its first request, so only the rows in use become resident. Writers hold a
+//! lock that expires, so a worker that crashes cannot keep it. Readers take none.
 
 use std::collections::BTreeMap;
 use std::thread;

@@ -1,12 +1,5 @@
-//! Reads release 0.4's record of former customers from its state files, so that usage exports stay
-//! complete. spec: use-12
-//!
-//! Counters have only hashes, so an export needs a record of the entries that have left a lookup's
-//! list. This release records a name (the entry and a time) for each customer that it counts.
-//! Release 0.4 instead records a *departure* in a register when a key leaves a list.
-//!
-//! Each departure is read as a name. A register's text is the encrypted entry, unless its writer
-//! *withholds* the text because it may be a credential.
+//! Reads each departure from a list that release 0.4 has stored as a name, so that usage exports
+//! stay complete. A register has no text if its entry may be a credential. spec: use-12
 
 use std::collections::BTreeSet;
 

@@ -1,17 +1,7 @@
 //! Reports the one gap in usage exports that an upgrade from release 0.4 can leave. spec: use-13
 //!
-//! For customers who have left the list, it needs the names that requests record. Release 0.4
-//! counts without recording names. After the upgrade, a sweep names the entries of the list that
-//! have usage. But if the list has changed between the last member of release 0.4 and the first
-//! sweep, nobody can name the keys that have left. That version of the list is then *unseen*, and
-//! exports report a gap.
-//!
-//! A version is identified by the digest of its entries. Release 0.4 has a register with the latest
-//! version, and a register for each unseen version. This release keeps the latest version current,
-//! or it would take a later change of the list for an unseen version. It also writes a copy of that
-//! register. If the two differ, release 0.4 has written last.
-//!
-//! A sweep at a member that has the unseen version clears its record.
+//! Release 0.4 records no names. If a list changes between its last member and the first sweep,
+//! nobody can name the keys that have left, and that version of the list is *unseen*.
 
 use gabion_rule::{Key, flag_name};
 
@@ -50,7 +40,8 @@ impl<'a> Versions<'a> {
         Key::new(flag_name(&self.lookup.name), version)
     }
 
-    /// The register of the latest version, and a copy that only this release writes.
+    /// The register of the latest version, and a copy that only this release writes. If the two
+    /// differ, release 0.4 has written last.
     fn latest_ids(&self) -> [Key; 2] {
         let name = flag_name(&self.lookup.name);
         [Key::new(!name, name), Key::new(!name, !name)]
@@ -109,7 +100,8 @@ impl<'a> Versions<'a> {
         }
     }
 
-    /// Makes this member's version the latest.
+    /// Makes this member's version the latest, or a later change of the list would be taken for an
+    /// unseen version.
     pub(in crate::billing) fn announce(&mut self) {
         let ids = self.latest_ids();
         // A new sequence starts with the inverted time, so the oldest sequence is the greatest and

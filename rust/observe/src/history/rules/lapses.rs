@@ -1,10 +1,4 @@
-//! Stores the lapses of billing: the spans of time whose hits may be missing from the counts. A
-//! usage export reads them to say where it is incomplete. spec: use-14
-//!
-//! Each cause of lapses has a slot of 16 atomic words in [`RuleNotes`], which processes share. A
-//! *miss* is noted there when a request has found no entry in a lookup because the list was
-//! incomplete. The gossip thread takes the misses, merges them with the lapses of its peers, and
-//! writes back the spans of time that exports read.
+//! Stores the lapses of each cause in [`RuleNotes`], where usage exports read them. spec: use-14
 
 use std::ops::{Range, RangeInclusive};
 
@@ -19,7 +13,7 @@ const HAS_MISSED: usize = 1;
 /// lower.
 const SPANS: Range<usize> = 2..SLOT_WORDS;
 
-/// Why hits may be missing.
+/// The cause of a *lapse*: a span of time whose hits may be missing, as an export must say.
 #[derive(Clone, Copy)]
 pub enum Lapse<'a> {
     /// A member lacked the whole list of this lookup.

@@ -1,12 +1,5 @@
-//! Counts the requests that had a rule's key, and the requests that lacked it, so that the admin
-//! console can tell when a key has stopped arriving.
-//!
-//! A rule skips a request that lacks its key, so a header that a proxy stops sending would silently
-//! switch the limit off.
-//!
-//! The counts come from the rule's statistics. Those start over when a reload replaces an nginx
-//! shared-memory zone, so the totals up to then are carried over in a slot of [`RuleNotes`], a
-//! table that outlives reloads. `name` is the id of the rule's counters.
+//! Counts the requests with and without a rule's key, since a header that a proxy stops sending
+//! would silently switch the limit off. The totals outlive the replacement of an nginx zone.
 
 use gabion_pipeline::stats::{LEFT_OUT, RuleCounts};
 
