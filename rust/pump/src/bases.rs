@@ -1,13 +1,4 @@
 //! The pump's bookkeeping beside the counter table, all of which is bounded in size.
-//!
-//! The pump moves counts between the counter table, in which requests charge one row per key, and
-//! the gossip node, which replicates them. Counts are per key and epoch. The pump announces each
-//! local count to the node as an absolute value, so it must notice when a row was evicted and has
-//! started from zero again.
-//!
-//! - [`Bases`] keeps the local hits of rows that the table has evicted.
-//! - [`FutureTotals`] keeps the keys for which a peer has sent a total too early.
-//! - [`RowHistory`] remembers which key each row held, to tell when a row has started from zero.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -181,7 +172,8 @@ pub(crate) enum RowChange {
     Changed,
 }
 
-/// Which (generation, key) the pump last saw in each row: 4 bytes per row.
+/// Which (generation, key) the pump last saw in each row: 4 bytes per row. Local counts are
+/// announced as absolute values, so the pump must notice when a row has started from zero again.
 ///
 /// `Changed` makes the key's announced hits its base. If that is wrong, the row still holds those
 /// hits, and they are announced twice. A wrong `Same` only delays a base until the count is seen to

@@ -1,30 +1,12 @@
 //! Moves token buckets between the counter table and the gossip node.
 //!
-//! Requests charge a key's row in the table, and the node replicates to the other members. The pump
-//! runs between them on the gossip thread, and calls this module for each bucket row that has
-//! changed, and for each key that a peer has updated.
+//! A plain total cannot give a bucket's debt, which depends on when the hits came. So members
+//! replicate a *history*: each member's hits per key and interval, with the time of the first.
+//! Intervals expire, so a *checkpoint* records a lower bound on the debt at the end of an interval.
+//! spec: bkt-3, bkt-4, bkt-5
 //!
-//! A bucket's *debt* (the table's *level*) is the tokens that are spent and not yet refilled. A
-//! plain total cannot give it, because it depends on when the hits came. So members replicate a
-//! *history*: each one's hits per key and interval, with the time of the first. [`Buckets::absorb`]
-//! announces the local hits to the node. [`Buckets::replay`] computes the debt from all members'
-//! history, and raises the key's row to it. Debts are in *ticks* of the bucket's clock; one hit is
-//! `1 << tick_shift` ticks.
-//!
-//! A row that was evicted starts from zero again. The hits that it had announced are kept as the
-//! key's *base*, and are added to what the new row counts.
-//!
-//! Intervals expire. A *checkpoint* records a lower bound on the debt at the end of an interval, so
-//! that the debt survives the hits that caused it. `history` replays a key and writes its
-//! checkpoints, `lone` skips replays that would change nothing, and `carried` keeps debts over a
-//! change of rate. spec: bkt-3, bkt-4, bkt-5
-//!
-//! When a reload changes a rate, a *marker* in the history records the time (see `rates`). Whenever
-//! rows may disagree with the history, as after a late marker, a *rescan* replays all of them.
-//!
-//! Several functions treat *refunds*, which are hits that are given back. Replicated counts only
-//! grow, so refunds are counted under a second key that is derived from the first, and a replay
-//! subtracts them. A *reset* is an operator's command that forgives a key's hits.
+//! Replicated counts only grow, so refunds are counted under a derived key, and a replay subtracts
+//! them.
 
 mod carried;
 mod history;
@@ -179,8 +161,7 @@ pub(crate) struct Buckets {
     rules: BTreeMap<RuleIdx, Bucket>,
     /// Local hits of a key's earlier rows, by the start of their interval.
     bases: Bases,
-    /// Keys to replay again at a cluster time. Keys that do not fit are left to the *scrub*, the
-    /// pump's periodic scan of all rows.
+    /// Keys to replay again at a cluster time. Keys that do not fit are left to the scrub.
     timers: BTreeSet<(u64, RuleIdx, Key)>,
     /// The most entries in `timers`, and also in `waiting`.
     timers_max: usize,
@@ -199,7 +180,7 @@ pub(crate) struct Buckets {
     raised: Raised,
     /// The rules, of any algorithm, that have refunds.
     refunded: BTreeSet<RuleIdx>,
-    /// Whether rows may differ from their history until all are replayed.
+    /// Whether rows may differ from their history until a *rescan* has replayed all of them.
     needs_rescan: bool,
     /// Whether the rescan must also write checkpoints, which waited for the whole history.
     pub(crate) owes_checkpoints: bool,
@@ -243,8 +224,8 @@ impl Buckets {
         self.rates.start_ns(now)
     }
 
-    /// Drops all bases, when the member continues under a new identity (*incarnation*). Its earlier
-    /// hits then count as those of a peer.
+    /// Drops all bases, when the member continues under a new incarnation. Its earlier hits then
+    /// count as those of a peer.
     pub(crate) fn forget_bases(&mut self, tunables: &Tunables) {
         self.bases = Bases::new(tunables.bases_max);
     }
@@ -325,8 +306,7 @@ impl Buckets {
     /// that is within its limit.
     ///
     /// If the key has refunds, its debt is also computed before the new hits are recorded, so that
-    /// `add_to_refunded_debt` can check that they have added to it. A *seed* is a temporary row
-    /// that a request writes when its key moves to another of the rule's limits (*tiers*).
+    /// `add_to_refunded_debt` can check that they have added to it.
     pub(crate) fn absorb<T: Counters + ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,
@@ -408,8 +388,8 @@ impl Buckets {
     }
 
     /// Returns the current interval and its base for a key that was reset, so that the caller can
-    /// save them. The interval is given as its *epoch*, the number under which the node files it.
-    /// If its `rows` have no local hits in that interval, all announced hits become the base.
+    /// save them. The interval is given as its epoch. If its `rows` have no local hits in that
+    /// interval, all announced hits become the base.
     pub(crate) fn rebase<T: ?Sized>(
         &mut self,
         m: &Member<'_, T>,

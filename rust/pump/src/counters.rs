@@ -1,17 +1,5 @@
-//! The pump's interface to the counters that it replicates.
-//!
-//! The pump runs on the gossip thread. It reads local counts from the counter table, announces them
-//! to the gossip node, and *publishes* the totals of the other members by writing them into the
-//! table.
-//!
-//! [`Counters`] is implemented by one [`Table`], and by [`Joined`] for the several tables of an
-//! nginx instance. Both forward nearly every call to a table, so one macro writes the methods that
-//! concern a single rule.
-//!
-//! The *level* of a token bucket is its debt, in ticks of the bucket's clock.
-//!
-//! *Refunds* are hits that are given back. A *reset* is an operator's command to forgive a key's
-//! hits, after which the pump *rebuilds* the key's row.
+//! The pump's interface to the counters that it replicates: one [`Table`], or several as
+//! [`Joined`].
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -202,8 +190,7 @@ pub trait Counters {
     ) {
     }
 
-    /// The latest change of *incarnation*, the identity under which peers know this run of the
-    /// member. `None` for counters that cannot record one.
+    /// The latest change of incarnation. `None` for counters that cannot record one.
     fn renewal(&self) -> Option<Renewal> {
         None
     }

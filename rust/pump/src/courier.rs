@@ -1,19 +1,13 @@
 //! Delivers each release to the member that holds its lease, and hands leases over when this member
-//! stops.
+//! stops. spec: slt-11, slt-12
 //!
-//! gabiond keeps the concurrency slots and reserved costs of a request in flight under a *lease*,
-//! and gives the caller its id. The caller ends the lease with a *release*, which may reach any
-//! member. The member that gave the lease out is its *issuer*, and any member that can hold leases
-//! is a *lessor*. spec: slt-9
+//! gabiond keeps the slots and reservations of a request in flight under a *lease*. The caller ends
+//! the lease with a *release*, which may reach any member, and not only the lease's *issuer*.
+//! spec: slt-9
 //!
-//! The [`Courier`] runs on the gossip thread, which calls `Courier::turn` in its loop. It sends
-//! releases and offers of leases as *parcels*, which are single datagrams outside the gossip node's
-//! sessions and ordered channels. Its work therefore survives a restart of any of those. It repeats
-//! every parcel until it has an answer, and remembers its own answers, so that a repeated parcel
-//! changes nothing.
-//!
-//! `releases` has the sending side of releases (spec: slt-11), and `handover` the offers of a
-//! member that stops (spec: slt-12). This module answers the parcels of peers.
+//! Releases and offers travel as parcels, outside the node's sessions and channels, so they survive
+//! a restart of either. The [`Courier`] repeats every parcel until it has an answer, and remembers
+//! its own answers, so that a repeated parcel changes nothing.
 
 mod handover;
 mod releases;
@@ -191,7 +185,7 @@ impl Courier {
     }
 
     fn receive(&mut self, from: u64, parcel: Parcel, round: &mut Round<'_>) {
-        // Any answer shows that its sender is alive, and so may be offered leases as an *heir*.
+        // Any answer shows that its sender is alive, and so may be offered leases as an heir.
         if let Parcel::Answer(..) = parcel
             && let Some(handover) = &mut self.handover
         {

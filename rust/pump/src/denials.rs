@@ -1,25 +1,9 @@
-//! Moves bans and denials between a member's table of denied keys and its gossip node.
+//! Moves bans and denials between a member's table of denied keys and its gossip node. spec: ban-6
 //!
-//! A rule with `ban` shuts a key out once it has been denied often enough, anywhere in the cluster.
-//! Requests record their denials and bans in [`DeniedKeys`], and the node replicates them. The
-//! gossip thread calls [`Exchange`] in each turn of its loop, which does three things:
-//!
-//! - It publishes new bans at once, and also *strikes*, which are the denials that count towards a
-//!   ban. Other denials only feed the list of denied keys that operators see, so they are sent in
-//!   periodic *rounds*. spec: ban-8
-//! - It copies the bans that the node has received into the table. Each ban replicates as a
-//!   register, a value that merges by maximum, and a ban of length 0 *lifts* an earlier one. The
-//!   node keeps a log of the changes to its registers, which also has operators' resets of keys.
-//!   spec: ban-6
-//! - It adds up the latest report of each peer on a key, and writes the sum into the table, so that
-//!   strikes at different members together start a ban.
-//!
-//! A *subject* is a key within a *scope*, which names the counters of one rule. A `Dated` is a time
-//! and a number in one word: the start and length of a ban, or the start and count of strikes.
-//!
-//! A scope is *shared* if its rule is replicated. A *manual* entry is a ban or an exemption that an
-//! operator has made, of a key or of a network of clients. A *tombstone* in the node's log records
-//! a reset, which forgives a key's hits. `control_head` is the position of the end of that log.
+//! New bans are published at once, and so are *strikes*, the denials that count towards a ban.
+//! Other denials only feed the list of denied keys that operators see, so they are sent in periodic
+//! rounds. The peers' latest reports on a key are added up, so that strikes at different members
+//! together start a ban. spec: ban-8
 
 use std::collections::BTreeMap;
 
@@ -275,8 +259,8 @@ fn publish(Entry { mut own, ban, .. }: Entry, node: &mut Node, now_ms: u64) {
     }
 }
 
-/// Removes a key's *sealed* (encrypted) text, which peers use to display the key, if it was marked
-/// as a credential that must not leave this member. spec: ban-11
+/// Removes a key's sealed text, which peers use to display the key, if it was marked as a
+/// credential that must not leave this member. spec: ban-11
 fn withhold_credential(sealed: &mut Vec<u8>) {
     if sealed.starts_with(UNSENT) {
         sealed.clear();

@@ -1,25 +1,8 @@
-//! Runs the protocols of exact limits, queues and concurrency slots over a member's table and node.
-//!
-//! Under `pace: exact`, one member (the key's *owner*) grants a key's quota to all others. An
-//! adapter, which handles requests, suspends a request under a *ticket*, and submits its *claims*,
-//! one per counter. Once each claim has a [`Ruling`], the ticket comes back and the adapter resumes
-//! the request. Queues use the same claims.
-//!
-//! The protocol itself is the node's [`Ownership`], which does no I/O. [`Grants`] connects it to
-//! its surroundings, and the driver calls `Grants::turn` in its loop. A turn feeds in the adapter's
-//! commands, the changes of the slots, and the messages from each peer's *channel*, which is a
-//! reliable, ordered stream. It then sends the messages that result. The protocol reads the counter
-//! table through `TableBooks`.
-//!
-//! gabiond keeps what a request holds under a *lease*, which the caller ends with a *release*. The
-//! `Courier` carries releases to the member that has the lease.
+//! Runs the node's [`Ownership`] protocol for exact limits, queues and slots over a member's table.
 //!
 //! When a key moves to another owner, that owner must know all earlier hits before it grants any.
 //! Some messages are therefore deferred until the peer has acknowledged this member's counts.
 //! spec: exa-6
-//!
-//! A *grant* is an owner's permission to charge a claim's hits, and stays open until the adapter
-//! reports its `Ending`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -58,8 +41,7 @@ const REST_MAX_NS: u64 = 50_000_000;
 pub enum Command {
     /// Sets the exact limiters, by their names on the wire, and how long requests wait.
     Configure(BTreeSet<u64>, Timeout),
-    /// Suspends (*parks*) a request under a new ticket, until its claims have rulings. The claims
-    /// are sorted.
+    /// Parks a request under a new ticket, until its claims have rulings. The claims are sorted.
     Ask(u64, Vec<Claim>),
     /// Takes over the grants of a request that an earlier driver admitted, under a new ticket.
     Hold(u64, Vec<Claim>),
@@ -168,9 +150,8 @@ impl Grants {
         self.courier.is_done(mono_ns)
     }
 
-    /// The weight of the slots that peers held when they fell silent, since the last call. A slot's
-    /// *weight* is how much of its limit it takes. Those slots no longer count here, although their
-    /// requests may still run.
+    /// The weight of the slots that peers held when they fell silent, since the last call. Those
+    /// slots no longer count here, although their requests may still run.
     pub fn take_lost_weight(&mut self) -> u64 {
         std::mem::take(&mut self.lost_weight)
     }
@@ -213,9 +194,9 @@ impl Grants {
     /// A member may own keys only once it knows its peers and has their counts, which is the pump's
     /// phase `Warm`. Events and commands go to the protocol first, and `advance` then returns the
     /// messages to send. If one of them must follow this member's counts (`after_counts`), the
-    /// debts of recently granted token buckets are written to the node (*checkpointed*), and the
-    /// node sends its pending counts at once. `recent` is moved out of `self` meanwhile, so that
-    /// `books` can borrow it.
+    /// debts of recently granted token buckets are written to the node as checkpoints, and the node
+    /// sends its pending counts at once. `recent` is moved out of `self` meanwhile, so that `books`
+    /// can borrow it.
     pub fn turn<T: Counters + ?Sized>(
         &mut self,
         table: &T,

@@ -6,21 +6,12 @@
 //! the peers' totals into the table, and scans (*scrubs*) a slice of the table for expired rows and
 //! missed changes.
 //!
-//! Counts and totals are cumulative per key and *epoch*, which is one time bucket of a window.
-//! Announced hits survive the eviction of their row as a *base*, within a memory bound. An
-//! announced count never exceeds what this incarnation (run of the member) has counted. Budgets
-//! bound the work per turn, except for key resets and a change of incarnation.
+//! Counts and totals are cumulative per key and epoch. Announced hits survive the eviction of their
+//! row as a base, within a memory bound. An announced count never exceeds what this incarnation has
+//! counted. Budgets bound the work per turn, except for key resets and a change of incarnation.
 //!
-//! | Modules | Job |
-//! |---|---|
-//! | `pump`, `bases`, `scrub`, `rewind` | The turn, and the counts of windows |
-//! | `buckets`, `replay`, `rates`, `timeline` | Token buckets, whose history is replicated |
-//! | `denials`, `shares`, `phase` | Bans, the membership, and the start of a member |
-//! | `grants`, `slots`, `courier` | Exact limits, concurrency slots and leases |
-//!
-//! The crate does no I/O, so the driver and the simulator run the same code.
-//!
-//! A key's *debt* is the tokens of a token bucket that are spent and not yet refilled, in
+//! The crate does no I/O, so the driver and the simulator run the same code. A key's *debt* is the
+//! tokens of a token bucket that are spent and not yet refilled, in
 //! [ticks](gabion_admit::GcraPlan). A *replay* computes it from all members' hits. The other terms
 //! are those of [`gabion_node`] and [`gabion_table`].
 #![forbid(unsafe_code)]

@@ -1,9 +1,5 @@
-//! The crate's bounds and tunables. Names end in their unit.
-//!
-//! The pump moves counts between the counter table, which has one row per key, and the gossip node.
-//! A turn reads the rows that requests have changed (*dirty* rows), and takes the node's *effects*,
-//! which are mostly new totals of the other members. The budgets here keep each turn short, since
-//! the same thread serves the gossip socket.
+//! The crate's bounds and tunables. The budgets keep each turn short, since the same thread serves
+//! the gossip socket.
 
 /// A millisecond, in nanoseconds.
 pub(crate) const MS: u64 = 1_000_000;
@@ -24,21 +20,21 @@ pub const EPOCH_BITS: u32 = 22;
 pub const SCRUB_PASSES_PER_WRAP: u64 = 8;
 /// Pause after a turn that moved something, for a member with peers.
 pub const PAUSE_BUSY_NS: u64 = 1_000_000;
-/// With this many *cells* (the node's entries for one key and epoch), a turn that moves only keys
-/// far from their limit counts as idle. Among so many keys, some row has always changed.
+/// With this many cells, a turn that moves only keys far from their limit counts as idle. Among so
+/// many keys, some row has always changed.
 pub(crate) const CALM_FROM_CELLS: u64 = 65_536;
 /// The shortest pause, during a burst of urgent updates.
 pub const PAUSE_BURST_NS: u64 = 200_000;
 /// The longest pause when idle.
 pub const PAUSE_IDLE_MAX_NS: u64 = 10_000_000;
-/// Bases kept at once (about 64 B each). Token buckets whose debt is recomputed (*replayed*) from
-/// all members' hits keep their bases apart, and may keep as many again.
+/// Bases kept at once (about 64 B each). Replayed token buckets keep their bases apart, and may
+/// keep as many again.
 pub const BASES_MAX: usize = 65_536;
 /// Remote totals that may wait for an epoch too far ahead for the table (about 40 B each). Also
 /// bounds the timers of replayed token buckets, and their keys that wait for saved counts.
 pub const EARLY_MAX: usize = 65_536;
-/// The most effects that the pump does not handle itself, and queues for the gossip thread's loop
-/// (the *driver*). Further ones stay in the node.
+/// The most effects that the pump does not handle itself, and queues for the driver. Further ones
+/// stay in the node.
 pub const HANDED_ON_MAX: usize = 256;
 
 /// How often the number of members is written to the table.
@@ -46,7 +42,7 @@ pub const MEMBERS_EVERY_NS: u64 = 50_000_000;
 
 /// If cluster time moves against monotonic time by more than this between two turns, it was
 /// stepped, and rules with `pace: strict` wait for a new window, since they cannot tell what they
-/// have admitted in this one. Cluster time is the wall clock that the members agree on.
+/// have admitted in this one.
 pub const CLOCK_JUMP_NS: u64 = 200_000_000;
 
 /// The tunables of a [`crate::Pump`]; `Default` is what production uses.

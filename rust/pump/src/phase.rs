@@ -1,8 +1,4 @@
-//! Decides how far a starting member has caught up with its cluster's counts.
-//!
-//! Everything that waits for that reads the one [`Phase`]: token buckets, resets, ownership of
-//! exact keys and readiness. The pump calls `Startup::observe` after each of its turns.
-//! spec: rep-16
+//! Decides how far a starting member has caught up with its cluster's counts. spec: rep-16
 //!
 //! Acting on part of the counts can be worse than waiting, and can deny a client within its limit.
 //! The part can have hits without the reset, the refund or the faster rate that cancels them. But
@@ -51,7 +47,7 @@ pub enum Readiness {
     TimedOut,
 }
 
-/// Whether the *driver*, which runs the gossip thread, can reach the peers yet.
+/// Whether the driver can reach the peers yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Connection {
     /// It waits for the state file before it binds. No deadline runs meanwhile.

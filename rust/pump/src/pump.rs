@@ -1,24 +1,5 @@
-//! The pump's turn, which moves counts between the counter table and the gossip node.
-//!
-//! Requests charge one row per key in the table, and never talk to the node, which replicates
-//! counts to the other members. The driver runs one turn per iteration of its loop to keep the two
-//! in step. A turn
-//!
-//! 1. announces the local counts of rows that requests have changed to the node (`outward`),
-//! 2. rebuilds the rows of keys that an operator has reset (`resets`),
-//! 3. writes the totals that peers have sent into the table (`inward`), and
-//! 4. visits (*scrubs*) a slice of the table, to find changes that were never marked.
-//!
-//! Counts are per key and epoch. They are announced as absolute values, so when the table evicts a
-//! row, the pump keeps its announced hits as the key's *base*, and adds them to the next row's
-//! count. Token buckets replicate a history of their hits instead, from which [`Buckets`] *replays*
-//! each key's debt.
-//!
-//! The [`Tunables`] bound the work of each step, so that a turn never keeps the driver from its
-//! socket for long. If work remains, the next turn starts at once. Otherwise [`Pump::choose_pause`]
-//! decides how long the driver sleeps.
-//!
-//! A key *claims* a row when it gets one, and the new row starts from zero.
+//! The pump's turn, which announces dirty rows (`outward`), rebuilds the rows of reset keys
+//! (`resets`), writes the peers' totals into the table (`inward`), and scrubs a slice of the table.
 
 pub(crate) mod books;
 mod inward;
@@ -124,8 +105,8 @@ struct RulePlan {
     /// *quotas*: long limits, billed rules, and windows whose keys have limits of their own.
     priority: Priority,
     /// The first epoch that is replicated. It is `u64::MAX` for a local rule. It is the next epoch
-    /// for a `strict` rule whose member has just taken a new identity (*incarnation*), since peers
-    /// have the current epoch's hits under the old one. spec: pmp-15, rep-25
+    /// for a `strict` rule whose member has just taken a new incarnation, since peers have the
+    /// current epoch's hits under the old one. spec: pmp-15, rep-25
     shared_from: u64,
     /// Whether a row that is new to the pump may be a copy from the table before a reload, and so
     /// hold announced hits.
@@ -299,7 +280,7 @@ impl Pump {
     /// until its socket is readable, whichever comes first, and then turns again.
     ///
     /// Besides the four main steps, a turn restores the bases that an earlier pump has saved, and
-    /// starts a *rescan* if token buckets' rows may disagree with their history. A rescan replays
+    /// starts a rescan if token buckets' rows may disagree with their history. A rescan replays
     /// every row, and shares its pass over the table with the one that follows a backward clock
     /// step. A table `is_superseded` once another pump has taken it over, and this pump then no
     /// longer renews. During a burst, `hurries_ns` is the time until the node can send again.
@@ -409,9 +390,8 @@ impl Pump {
     /// 0.2 ms.
     ///
     /// Among very many keys some hit is always waiting, so no turn would ever be idle. From 65,536
-    /// cells (the node's entries for one key and epoch) on, a turn therefore also counts as idle,
-    /// unless it leaves a count that peers need urgently or meets a key that has used half of its
-    /// limit.
+    /// cells on, a turn therefore also counts as idle, unless it leaves a count that peers need
+    /// urgently or meets a key that has used half of its limit.
     ///
     /// Outside nginx the driver can sleep longer still, because requests wake it: see `wake` in
     /// `gabion-pipeline`.

@@ -1,29 +1,14 @@
 //! Records when a token bucket's rate changed, so that a replay refills each period at its rate.
-//!
-//! Members replicate a bucket's hits, grouped in intervals, and each computes the debt by replaying
-//! them. Suppose that a key spends 100 tokens under `10r/s`, and a reload sets `1r/s` ten seconds
-//! later. The bucket is full by then, but a replay at the new rate alone would show 90 tokens owed.
-//! So the first member to have a new rate publishes a *marker*: that rate, and the time at which it
-//! began. A rule's markers make up its [`Timeline`].
-//!
-//! A marker has no message of its own. It is stored under a reserved key as a *checkpoint*, the
-//! kind of history record that normally holds a debt, and so is replicated, saved and expired like
-//! any history. The record's interval carries the rate, and its value is the milliseconds from the
-//! change to the end of the interval. A change 200 ms into an interval of 512 ms has the value 312.
-//! Records merge by maximum, so the earliest time wins.
-//!
-//! Each replay gets its timeline from `Rates::timelines`, and then raises the debt in the key's row
-//! of the counter table. A marker can arrive after rows were raised by a replay that lacked it. The
-//! timeline of that replay is then kept as *outdated*, so that a *rescan*, which replays all rows,
-//! can recognise those rows and lower them.
-//!
-//! Rates are compared by their [codes](crate::replay::rate_code); a higher code is a faster rate.
-//!
 //! spec: bkt-10, bkt-12
 //!
-//! An interval's `width_ns` is its length, and `Interval::LIVE` intervals of each width are kept. A
-//! parameter named `own` is an interval with this member's rate, in the widest width that it
-//! writes.
+//! Suppose that a key spends 100 tokens under `10r/s`, and a reload sets `1r/s` ten seconds later.
+//! The bucket is full by then, but a replay at the new rate alone would show 90 tokens owed. So the
+//! first member to have a new rate publishes a *marker*: that rate, and the time at which it began.
+//!
+//! A marker is stored as a checkpoint under a reserved key, and so is replicated, saved and expired
+//! like any history. The record's interval carries the rate, and its value is the milliseconds from
+//! the change to the end of the interval. A change 200 ms into an interval of 512 ms has the value
+//! 312. Records merge by maximum, so the earliest time wins.
 
 use std::collections::BTreeMap;
 
@@ -71,7 +56,8 @@ pub(crate) struct Rates {
     changed_ns: BTreeMap<RuleIdx, u64>,
     /// The timelines that a replay has used.
     timelines: BTreeMap<RuleIdx, Cached>,
-    /// Timelines that rows were raised under before earlier markers arrived.
+    /// Timelines that rows were raised under before earlier markers arrived. A rescan recognises
+    /// such rows by these timelines, and lowers them.
     outdated: BTreeMap<RuleIdx, Timeline>,
     /// Whether a timeline has become outdated since [`Rates::take_change`].
     has_changed: bool,
@@ -106,7 +92,7 @@ impl Rates {
     }
 
     /// Reads a rule's markers again after one has changed, if any replay has used them. Otherwise
-    /// no row can depend on the old ones.
+    /// no row can depend on the old ones. `own` is as for [`Rates::timelines`].
     pub(crate) fn refresh<T: ?Sized>(
         &mut self,
         m: &mut Member<'_, T>,

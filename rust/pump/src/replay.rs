@@ -1,9 +1,8 @@
-//! Computes a token bucket's debt (tokens spent and not yet refilled) from its replicated history.
+//! Computes a token bucket's debt from its replicated history.
 //!
-//! The history has, for each member and interval, a number of hits and the time of the first. It
-//! can also have *checkpoints*, which are lower bounds on the debt. The debt is expressed as GCRA's
-//! theoretical arrival time (TAT), at which the bucket is full again. With T as the time that one
-//! hit takes to refill, a replay applies the records in order of time:
+//! The debt is expressed as GCRA's theoretical arrival time (TAT), at which the bucket is full
+//! again. With T as the time that one hit takes to refill, a replay applies the records in order of
+//! time:
 //!
 //! ```text
 //! hits:        TAT = max(TAT, time of the first hit) + hits x T
@@ -13,19 +12,16 @@
 //! At one hit a second, 5 hits at 0 s and another member's 3 hits at 2 s give max(5, 2) + 3 = 8 s.
 //! At 6 s the key therefore owes 2 hits.
 //!
-//! This module is only the arithmetic. The gossip thread calls it when a key's history has changed,
-//! and raises the TAT in the key's row of the counter table to the result. It never adds to the
-//! row, so nothing counts twice. No hit is replayed later than it happened, so the debt never
-//! exceeds that of one ideal bucket that was charged with the same hits, apart from what refills
-//! during the clock offset between members. The debt may exceed the burst, so tokens that two
-//! members have both spent are paid back. Hits in a future interval are deferred until that
-//! interval begins locally.
+//! A replay raises the TAT in the key's row to the result. It never adds to the row, so nothing
+//! counts twice. No hit is replayed later than it happened, so the debt never exceeds that of one
+//! ideal bucket that was charged with the same hits, apart from what refills during the clock
+//! offset between members. The debt may exceed the burst, so tokens that two members have both
+//! spent are paid back. Hits in a future interval are deferred until that interval begins locally.
 //!
 //! A change of rate or burst keeps the hits that a key owes, up to the new burst. Members with
 //! different settings still share the counter: each interval carries its writer's rate as a
 //! [code](rate_code), and times are converted to *ticks*, of which `1 << tick_shift` refill one hit
-//! at any rate. Replicated *markers* record when each rate began, and a `Refill` says from those
-//! which rate applied when.
+//! at any rate.
 // defines: bkt-7
 // spec: bkt-4
 
@@ -41,7 +37,7 @@ const TICKS_MAX: i64 = 1 << 60;
 /// One record of a history, with the interval that it is for.
 pub(crate) type Entry = (Interval, Record);
 
-/// The code of a rate that is above the plan's by at most 3.2 %.
+/// The code of a rate that is above the plan's by at most 3.2 %. A higher code is a faster rate.
 ///
 /// Code `32e + m` stands for `(32 + m) * 2^(e - 63)` hits per nanosecond. One hit a second is
 /// `34.36 * 2^-35`, so `e` is 28, `m` is 2 rounded up to 3, and the code is 899.
@@ -83,9 +79,8 @@ pub(crate) fn sum_hits<'e>(entries: impl Iterator<Item = &'e Entry>) -> i64 {
         .sum()
 }
 
-/// Subtracts *refunds*, which are hits that were given back, from a history. Each cancels the
-/// latest hits up to its own interval, and lowers the checkpoints that include those. Both are
-/// sorted by [`order`]. spec: bud-7
+/// Subtracts refunds from a history. Each cancels the latest hits up to its own interval, and
+/// lowers the checkpoints that include those. Both are sorted by [`order`]. spec: bud-7
 pub(crate) fn cancel(history: &mut [Entry], refunds: &[Entry]) {
     for (refunded_in, refund) in refunds {
         let Record::Hits { hits: mut left, .. } = *refund else {

@@ -1,12 +1,7 @@
-//! Tracks the pass over the table that follows a backward step of cluster time.
+//! Tracks the pass over the table that follows a backward step of cluster time. spec: pmp-14
 //!
-//! After it steps back, the rows of the counter table hold times and time buckets that lie in the
-//! future, and a token bucket would seem to owe the whole step. The pump therefore visits every row
-//! at full speed, a slice per turn, and moves it back to the new clock.
-//!
-//! [`Rewind`] detects the step, by comparing cluster time with monotonic time, and hands out the
-//! slices. The same pass, without a step, serves to recompute the debts of all token buckets from
-//! their replicated history (to *replay* them). spec: pmp-14
+//! The rows then hold times that lie in the future, and a token bucket would seem to owe the whole
+//! step. The pump therefore moves every row back to the new clock, a slice per turn.
 
 use std::ops::Range;
 

@@ -1,14 +1,9 @@
-//! Paces the *scrub*, the pump's background scan of the counter table.
+//! Paces the scrub, which visits every row once per period and treats it as changed. That recovers
+//! the hits of a worker that was killed after it charged a row, but before it marked the row.
 //!
-//! The pump passes local counts from the table's rows to gossip. In each of its turns it reads the
-//! rows that requests have marked as changed (*dirty*), and asks `Scrub::due` how many further rows
-//! to scan. The scrub thus visits every row once per period, and treats it as changed. That
-//! recovers the hits of a worker that was killed after it charged a row, but before it marked the
-//! row.
-//!
-//! The period is 60 s. Rows store only 22 bits of their epoch, the number of their time bucket, and
-//! must be visited before those bits wrap. So the period is an eighth of the shortest epoch's wrap
-//! time if that is less. With epochs of 0.1 ms, the wrap takes 419 s and the period is 52 s.
+//! The period is 60 s. Rows store only 22 bits of their epoch, and must be visited before those
+//! bits wrap. So the period is an eighth of the shortest epoch's wrap time if that is less. With
+//! epochs of 0.1 ms, the wrap takes 419 s and the period is 52 s.
 //!
 //! The first pass runs at full speed, so that a pump which takes over an existing table quickly
 //! learns all local counts. Later passes are spread evenly: with 600,000 rows, 200 ms make 2,000

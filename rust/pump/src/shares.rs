@@ -1,11 +1,5 @@
 //! Writes into the counter table what decisions need to know about the cluster, since requests
 //! cannot ask the gossip node.
-//!
-//! The gossip thread calls `Shares::turn` in each iteration of its loop. It writes two things:
-//!
-//! - The number of live members.
-//! - Under `pace: strict`, each member has a fixed share per window. After a clock step, it cannot
-//!   tell what it has admitted in the current window, so it waits for a new one. spec: pace-7
 
 use gabion_node::{Node, Now};
 
@@ -22,6 +16,9 @@ pub(crate) struct Shares {
 }
 
 impl Shares {
+    /// Writes the number of live members, and notes a clock step. After a step, a member cannot
+    /// tell what it has admitted in the current window, so a `strict` rule waits for a new one.
+    /// spec: pace-7
     pub(crate) fn turn<T: Counters + ?Sized>(&mut self, table: &T, node: &Node, now: Now) {
         // Both clocks advance together, so their difference jumps only if cluster time was stepped.
         let offset_ns = i128::from(now.cluster_ns) - i128::from(now.mono_ns);

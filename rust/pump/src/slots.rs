@@ -1,9 +1,7 @@
-//! Tells the driver which concurrency slots to report to its peers, and when.
+//! Tells the driver which slots to report to its peers, and when.
 //!
-//! A *slot* is a weight that a request holds on a key while it runs. Requests take and release
-//! slots in a [`SlotTable`], and each member sends its peers the weight that it holds of each key.
-//! The table marks a change near the limit as urgent, and that is sent at the next poll. Other
-//! changes wait for a *round*, so short requests far from the limit send nothing. spec: slt-4
+//! The [`SlotTable`] marks a change near the limit as urgent, and that is sent at the next poll.
+//! Other changes wait for a *round*, so short requests far from the limit send nothing. spec: slt-4
 
 use std::sync::Arc;
 

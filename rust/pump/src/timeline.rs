@@ -1,19 +1,13 @@
 //! Works out at which rate a token bucket refilled at each time, for a replay of its history.
+//! spec: bkt-10, bkt-12
 //!
-//! Members replicate a bucket's *history*: their hits per interval, each interval with its writer's
-//! rate. A *replay* computes the debt from those hits and the refill between them, so it needs the
-//! rate at each time. `Timeline::refill` gives that for one key, as a list of periods.
-//!
-//! When a reload changes a bucket's rate, the first member to have the new rate publishes a
-//! *marker* of when it began (see [`crate::rates`]). A rate holds from its marker to the next.
-//! Members change one after the other, so a hit that was admitted under a faster rate shows that
-//! this rate held for its key until then. Where the evidence is incomplete the faster rate is
-//! assumed, which can forgive debt but never invents any.
+//! A rate holds from its marker (see [`crate::rates`]) to the next. Members change one after the
+//! other, so a hit that was admitted under a faster rate shows that this rate held for its key
+//! until then. Where the evidence is incomplete the faster rate is assumed, which can forgive debt
+//! but never invents any.
 //!
 //! For example, a marker sets `1r/s` at 10 s, and a member that has yet to reload admits a hit
 //! under `10r/s` at 12 s. That key refills at `10r/s` until 12 s, and other keys until 10 s.
-//!
-//! Rates are compared by their codes; a higher code is a faster rate. spec: bkt-10, bkt-12
 
 use gabion_node::{Interval, Record};
 
@@ -59,8 +53,8 @@ impl Timeline {
                 until_ns: next.map_or(now_ns, |next| next.at_ns.min(now_ns)),
                 rate: marker.interval.rate,
             };
-            // `marked` has the periods by which *checkpoints* (recorded debts) are written and
-            // read. The latest marker is left out of them unless this member has its rate too.
+            // `marked` has the periods by which checkpoints are written and read. The latest marker
+            // is left out of them unless this member has its rate too.
             if next.is_some() || period.rate == own_rate {
                 marked.push(period);
             }

@@ -1,12 +1,11 @@
 //! Keeps a token bucket's debt over a change to wider intervals, as after a reload to a lower rate.
 //!
-//! Members compute a bucket's debt by replaying a history of all their hits. That history is kept
-//! in 16 intervals, whose width follows the time that the bucket takes to refill. After a change to
-//! a lower rate, the narrow intervals that caused a debt expire long before it is paid. A
-//! *checkpoint* (a recorded lower bound on the debt) can replace them, but is not enough. A
-//! checkpoint belongs to an interval, and a replay applies it after all hits of that interval, by
-//! taking the greater of the two debts. So further hits in the same interval do not add to it, and
-//! would be free for as long as the new, wide interval lasts.
+//! A history is kept in 16 intervals, whose width follows the time that the bucket takes to refill.
+//! After a change to a lower rate, the narrow intervals that caused a debt expire long before it is
+//! paid. A checkpoint can replace them, but is not enough. A checkpoint belongs to an interval, and
+//! a replay applies it after all hits of that interval, by taking the greater of the two debts. So
+//! further hits in the same interval do not add to it, and would be free for as long as the new,
+//! wide interval lasts.
 //!
 //! So each member remembers such a debt as a [`Carry`], and adds the hits of the current wide
 //! interval to it. A second after that interval has ended, when those hits have replicated, it
@@ -15,15 +14,7 @@
 //!
 //! For example, a key owes 100 hits, in intervals that expire within seconds, and its rate drops to
 //! one hit an hour. The carry keeps the 100 after those intervals have gone, and 5 further hits
-//! make 105. Each replay of a key reads its carry with `debt_ticks`, and then calls `update`.
-//!
-//! A `tat` is the number of ticks from now until the bucket is full again. `replay.ticks` converts
-//! a time to ticks from now, whereas `replay.plan.ticks` gives the absolute reading of the bucket's
-//! clock.
-//!
-//! A `counter` is a rule and a key. A `Replay` has the bucket's settings and the present time, and
-//! its `series` has the width and rate of the intervals that this member writes. An interval is
-//! *narrow* if it is narrower than those.
+//! make 105.
 // defines: bkt-14
 
 use std::collections::BTreeMap;
@@ -36,7 +27,7 @@ use crate::replay::{Entry, Replay, is_of, sum_hits};
 /// The interval between scans for expired carries, whose keys were not replayed in time.
 const EXPIRE_EVERY_NS: u64 = 10_000_000_000;
 
-/// One key's debt from narrow intervals.
+/// One key's debt from intervals that are narrower than this member's.
 #[derive(Clone, Copy, Debug)]
 struct Carry {
     /// The wide interval in which it was computed.

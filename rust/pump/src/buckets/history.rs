@@ -1,27 +1,5 @@
 //! Replays one token bucket key's history into its row, and writes the checkpoints that the history
-//! needs.
-//!
-//! Requests decide by the debt in a key's row of the counter table. To include the hits of other
-//! members, the gossip thread *replays* the key's history whenever the row or the history has
-//! changed: it recomputes the debt, and raises the row to it.
-//!
-//! The history is all members' hits, grouped in intervals, of which 16 are kept. Local hits join it
-//! when they are announced to the gossip node. A *checkpoint* is a further record, a lower bound on
-//! the debt after all hits up to the end of its interval. Checkpoints merge by maximum, so several
-//! members can write the same one. One is written
-//!
-//! - when a row owes more than its history shows ([`Buckets::replay_key`]), which keys with refunds
-//!   work out differently ([`Buckets::add_to_refunded_debt`]),
-//! - before the intervals that a debt depends on expire ([`Buckets::keep_debt`]),
-//! - when a lower rate has made the intervals wider ([`Buckets::carry_debt`]), and
-//! - when a key begins a new plan with the debt of its old one ([`Buckets::absorb_seed`]).
-//!
-//! A `tat` is the number of ticks from now until the bucket is full again.
-//!
-//! *Refunds* are hits that are given back. They are recorded under a second key, `key.refunds()`,
-//! and `gather` subtracts them. Every replay subtracts them from checkpoints too, so a debt that
-//! already allows for refunds is written as a `gross_checkpoint`, which adds them back. A bucket's
-//! `series` has the width and rate of the intervals that this member writes.
+//! needs. Checkpoints merge by maximum, so several members can write the same one.
 
 use gabion_node::{Interval, Node, Record};
 use gabion_rule::own_limits::buckets::{SEED_HITS, seeded_by};
@@ -45,7 +23,7 @@ const OUTLIVE_INTERVALS: u32 = Interval::LIVE - 2;
 pub(super) struct Debt {
     /// The greater of `replayed` and what is carried over a change of rate.
     pub(super) ticks: u64,
-    /// The `tat` by the history alone, and the oldest interval that it depends on (its *anchor*).
+    /// The `tat` by the history alone, and the oldest interval that it depends on.
     replayed: Replayed,
     /// The rates at which `replayed` has refilled.
     refill: Refill,
@@ -66,18 +44,18 @@ impl Buckets {
     ///
     /// A row can also owe too much, if an earlier (*outdated*) replay lacked a change of rate. It
     /// is then lowered. The row of a key with refunds gives no checkpoint here, since it may lack a
-    /// peer's refund. A *marker* key has no debt, and only records when the rule's rate changed.
+    /// peer's refund. A marker key has no debt, and only records when the rule's rate changed.
     ///
     /// A debt that outlasts 11 intervals also gets a coarse checkpoint in the bucket's long
     /// intervals, if it has any, so that it survives a partition or a full restart (spec: bkt-11).
     /// Long intervals are wider, and so expire later.
     ///
-    /// `postpone` defers the replay while a starting member has only part of the history. The
-    /// table's *level* is the row's debt, and merging a level of 0 only reads it. `announced` lets
-    /// the table keep the local hits and refunds that the history does not have yet. A key that
-    /// owes anything is put in `raised`, so that its next local hit is not spared a replay. Finally
-    /// the debt in hits tells the node whether the key's unsent hits are urgent (`reconsider`), and
-    /// tells the pump to keep its pauses short once half of the burst is used.
+    /// `postpone` defers the replay while a starting member has only part of the history. Merging a
+    /// level of 0 only reads the row's debt. `announced` lets the table keep the local hits and
+    /// refunds that the history does not have yet. A key that owes anything is put in `raised`, so
+    /// that its next local hit is not spared a replay. Finally the debt in hits tells the node
+    /// whether the key's unsent hits are urgent (`reconsider`), and tells the pump to keep its
+    /// pauses short once half of the burst is used.
     // defines: bkt-6
     pub(super) fn replay_key<T: Counters + ?Sized>(
         &mut self,
@@ -161,8 +139,6 @@ impl Buckets {
         let now_ns = m.now.cluster_ns;
         self.gather(m.node, rule, key, bucket.series.at(now_ns), now_ns);
         let history = &self.history;
-        // A *timeline* has the rule's changes of rate. It gives the `refill`, which is the rate
-        // that applied to this key at each time.
         let (timeline, outdated) = self.rates.timelines(m, rule, bucket.widest(), history);
         let outdated_ticks = outdated.map(|timeline| {
             let refill = timeline.refill(history, bucket.series, now_ns);
@@ -249,9 +225,9 @@ impl Buckets {
     }
 
     /// Writes a checkpoint before the intervals that a debt depends on expire, or sets a timer for
-    /// that. The *anchor* is the oldest such interval. Once it is 11 intervals old, the debt as of
-    /// 5 intervals ago becomes the checkpoint and the new anchor. Newer hits may not have
-    /// replicated yet, and they add to it. spec: bkt-5
+    /// that. Once the anchor is 11 intervals old, the debt as of 5 intervals ago becomes the
+    /// checkpoint and the new anchor. Newer hits may not have replicated yet, and they add to it.
+    /// spec: bkt-5
     ///
     /// Hits that arrive after their interval has expired are forgiven, which bounds the debt after
     /// a partition.

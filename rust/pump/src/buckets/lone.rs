@@ -1,17 +1,10 @@
-//! Skips the replay of a token bucket whose own latest hits explain its debt.
+//! Skips the replay of a *lone* token bucket, whose own latest hits explain its debt. Most rows are
+//! lone, and a replay is costly, since it looks the key up in every interval of the history.
 //!
-//! Requests keep a key's debt in its row of the counter table. After local hits, the gossip thread
-//! announces them to the gossip node, and normally *replays* the key: it computes the debt from all
-//! members' hits, and records a *checkpoint* if the row owes more. That is costly, since it looks
-//! the key up in every interval of the history.
-//!
-//! Most rows belong to a client within its rate, whose only debt is from the hits that it has just
-//! made. For such a *lone* row, a replay would change nothing.
-//!
-//! Local hits therefore cause no replay if those of the latest interval explain the row's debt,
-//! within the tolerance for checkpoints, and that debt is below half the burst and four intervals'
-//! refill. They do cause one if the row is new, if its rule has refunds, or if a replay has given
-//! the row a debt since the last turn that collected all hits.
+//! Local hits cause no replay if those of the latest interval explain the row's debt, within the
+//! tolerance for checkpoints, and that debt is below half the burst and four intervals' refill.
+//! They do cause one if the row is new, if its rule has refunds, or if a replay has given the row a
+//! debt since the last turn that collected all hits.
 // defines: bkt-18
 
 use gabion_rule::Key;
@@ -59,8 +52,6 @@ impl Buckets {
     /// The hits that a row owes, if a replay could neither raise it nor call for a checkpoint.
     /// `None` means that the row needs a replay, as all rows do while the table lacks some of the
     /// node's history (`is_behind`). The row must have been replayed before.
-    ///
-    /// Debts are computed in *ticks* of the bucket's clock, and one hit is `1 << tick_shift` ticks.
     pub(crate) fn lone_debt<T: Counters + ?Sized>(
         &self,
         m: &Member<'_, T>,

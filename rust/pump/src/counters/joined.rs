@@ -1,13 +1,7 @@
-//! Presents several counter tables to the pump as one.
+//! Presents several counter tables to the pump as one, since nginx has one table per zone.
 //!
-//! The pump moves counts between the table's rows and the gossip node. nginx has one table per
-//! shared memory *zone*, but one pump and one node serve all of them. [`Joined`] numbers their
-//! rules and their rows consecutively: with tables of 2 and 3 rules, rule 3 is the second table's
-//! rule 1. The *scrub*, the pump's periodic scan, visits them as one sequence of lines.
-//!
-//! Each run of the pump reads a limited number of changed (*dirty*) rows. Each table gets an equal
-//! part of that budget, and may use what the others leave, so a busy zone cannot starve a quiet
-//! one.
+//! Each table gets an equal part of a turn's budget of dirty rows, and may use what the others
+//! leave, so a busy zone cannot starve a quiet one.
 // defines: pmp-13
 
 use std::ops::Range;
@@ -35,8 +29,8 @@ struct Part<M: Mem> {
     rows: u64,
 }
 
-/// Several tables as one. Rules are numbered consecutively: those of the first table, then those of
-/// the second, and so on.
+/// Several tables as one. Rules are numbered consecutively: with tables of 2 and 3 rules, rule 3 is
+/// the second table's rule 1. The scrub visits the tables as one sequence of lines.
 pub struct Joined<M: Mem> {
     parts: Vec<Part<M>>,
     /// `None` if no other pump can take a table over.
@@ -211,8 +205,8 @@ impl<M: Mem> Counters for Joined<M> {
         self.parts.iter().any(|part| part.table.has_rows())
     }
 
-    /// Each table records the number of the last *rebuild*, in which the pump corrects the rows of
-    /// keys that an operator has reset. The lowest number is the one that all tables have had.
+    /// Each table records the number of the last rebuild of reset keys. The lowest number is the
+    /// one that all tables have had.
     fn rebuilds(&self) -> u64 {
         self.parts
             .iter()
@@ -227,9 +221,8 @@ impl<M: Mem> Counters for Joined<M> {
         }
     }
 
-    /// A *renewal* gives the member a new identity, and rebuilds all rows for it. The tables differ
-    /// if a reload copied one during a renewal. Returning the oldest record makes the pump repeat
-    /// the renewal.
+    /// The tables differ if a reload copied one during a renewal. Returning the oldest record makes
+    /// the pump repeat the renewal.
     fn renewal(&self) -> Option<Renewal> {
         self.parts.iter().map(|p| p.table.renewal()).min()
     }

@@ -1,28 +1,9 @@
-//! Moves the leases of a member that stops to its peers.
-//!
-//! In gabiond, a *lease* holds the concurrency slots and reserved costs of a request in flight,
-//! until its caller sends a *release*. A member that stops sets all its leases aside (*packs*
-//! them), and offers each to a peer, its *heir*. Leases that no peer takes in time are *stranded*:
-//! the member saves them, or charges their estimated costs. The gossip thread calls
-//! `Handover::turn` until the hand-over is done. Its `Round` has the gossip node, and the member's
-//! leases (the *lessor*).
+//! Moves the leases of a member that stops to its peers, the *heirs*. spec: slt-12
 //!
 //! A lease is offered to one heir at a time, and to the next only once the first will never hold
-//! it. Otherwise two members could each charge its cost.
-//!
-//! An offer without an answer therefore cannot be taken back, and the link to a peer that has
-//! crashed stays up for seconds. So a peer must first answer a *probe*, which commits it to
-//! nothing. Among the peers that answer, [`Heirs`] prefers those that have the leases' rules.
-//! spec: slt-12
-//!
-//! A lease has one *part* for each rule that it holds something of. A part names its rule by an id
-//! that is the same on every member, and the node calls a rule a limiter.
-//!
-//! # Choosing an heir
-//!
-//! The member probes every 20 ms, and only a peer that has answered within 100 ms gets offers. It
-//! prefers the peers that lack the fewest of the leases' rules, and then the peers whose settings
-//! differ for the fewest. It waits up to 500 ms for the answer of a better peer.
+//! it. Otherwise two members could each charge its cost. An offer without an answer therefore
+//! cannot be taken back, and the link to a peer that has crashed stays up for seconds. So a peer
+//! must first answer a *probe*, which commits it to nothing.
 //!
 //! Slots go into an offer before reservations. A reservation that does not fit, or whose rule the
 //! heir lacks, is charged its estimate. A lease whose offer gets no answer may be lost, which is

@@ -1,23 +1,14 @@
 //! Delivers the releases that this member has received for leases which it does not hold.
+//! spec: slt-11
 //!
-//! A *lease* is what a request in flight holds in gabiond, and a *release* is its caller's message
-//! that the request has ended. The caller can send that to any member, so it is forwarded to the
-//! lease's *issuer*, the member that gave the lease out. If the issuer is gone or is handing its
-//! leases over, the release goes to all peers, since any of them may have the lease now. In each
-//! turn of the gossip thread, the parent module takes the releases from `next_due` and calls
-//! `send`.
-//!
-//! A release travels as a single datagram (a *parcel*), which can be lost. So it is repeated for 60
-//! s, at intervals of a quarter of its age. It ends when some member has ended the lease, or when
-//! the issuer says that it does not know the lease. If all peers say so while the issuer is gone,
-//! the release is *missed*: its caller is told that the lease is unknown, but it is still repeated,
-//! because a member that joins may bring the lease from a state file.
+//! A release goes to the lease's issuer, or to all peers if the issuer is gone or is handing its
+//! leases over. It is repeated until some member has ended the lease, or the issuer does not know
+//! the lease. If no peer knows it while the issuer is gone, the release is *missed*: its caller is
+//! told so, but it is still repeated, because a member that joins may bring the lease from a state
+//! file.
 //!
 //! A member that stops also asks one peer after another to deliver its releases, and saves those
-//! that no peer takes. spec: slt-11
-//!
-//! The intervals lie between 20 ms and 4 s, and an issuer counts as gone after 10 s of silence. A
-//! member delivers at most 65,536 releases at a time.
+//! that no peer takes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -110,9 +101,7 @@ impl Releases {
         self.due.insert((0, lease))
     }
 
-    /// Ends the releases that are over, and returns the next one to send. `round` has the time, the
-    /// gossip node and this member's own leases (the *lessor*), whose `miss` notes a release that
-    /// found no lease.
+    /// Ends the releases that are over, and returns the next one to send.
     pub(super) fn next_due(&mut self, round: &mut Round<'_>) -> Option<Release> {
         for release in self.refused.drain(..) {
             round.lessor.miss(&release.report);

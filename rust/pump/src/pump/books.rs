@@ -1,10 +1,4 @@
-//! Gives the owner of an exact key the usage that it judges claims by.
-//!
-//! Under `pace: exact` one member, the key's *owner*, grants its quota to all others. A *claim* is
-//! one request's ask for that quota. The protocol is in the gossip node, and reads the counter
-//! table through the [`Books`] trait, which [`TableBooks`] implements. Before it answers,
-//! `TableBooks` brings the key's row of the table up to date with all that the node knows. The
-//! trait's last methods give the protocol the concurrency slots that requests in flight hold.
+//! Implements [`Books`], which gives the owner of an exact key the usage that it judges claims by.
 //!
 //! A member that returns a grant *reports* the hits that it has charged. Gossip brings the same
 //! hits only later, and until then the owner would grant their quota again. So the owner keeps the
@@ -17,8 +11,6 @@
 //!
 //! Reports go into the table only, so each replicated count keeps one writer. Every value written
 //! is a lower bound that the table merges by maximum, so no hit counts twice. spec: exa-8
-//!
-//! A *counter* is a rule's name on the wire and a key.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -60,8 +52,7 @@ pub(crate) struct Recent {
 struct Reports {
     /// The monotonic time until which the reports are kept.
     until_ns: u64,
-    /// A window's counts by epoch (time bucket) and origin (one run of a member), where they may be
-    /// ahead of the node's.
+    /// A window's counts by epoch and origin, where they may be ahead of the node's.
     counts: BTreeMap<(u64, Origin), u32>,
     /// Set while a token bucket has grants.
     debt: Option<Debt>,
@@ -210,7 +201,7 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
     }
 
     /// Replicates the part of a token bucket's debt that its history does not show, as a
-    /// *checkpoint*. A row that awaits a reset or a clock correction is skipped, since its debt is
+    /// checkpoint. A row that awaits a reset or a clock correction is skipped, since its debt is
     /// wrong. spec: bkt-6
     fn checkpoint(&mut self, rule: RuleIdx, key: Key) {
         let is_stale = self.pump.rewind.is_running() || self.pump.resets.contains(&(rule, key));
@@ -379,8 +370,6 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
         })
     }
 
-    // The methods from here on concern concurrency slots. An `id` identifies a key's slots, and a
-    // *weight* is the amount of the limit that they take.
     fn has_slots(&self) -> bool {
         self.slots.is_some()
     }

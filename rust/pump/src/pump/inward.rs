@@ -1,16 +1,7 @@
 //! Moves remote totals from the gossip node into the table.
 //!
-//! A remote total is the sum of all peers' counts for one key and epoch. The node reports each
-//! change as an effect, and the pump writes the new total into the key's row, where decisions add
-//! it to the local count. The total that is written also includes the key's *base*, which is this
-//! member's hits from rows that were evicted, and leaves out the hits that a reset has forgiven. A
-//! token bucket has a history instead of totals, and is passed to [`crate::buckets`].
-//!
-//! The gossip thread runs this in each turn of the pump. If a key has no row, because no request
-//! here has used it, `Pump::claim` decides whether it is worth one.
-//!
-//! An epoch is *live* while it counts towards the limit. A row *keeps* the live epochs, and in some
-//! fixed windows also the previous period, for usage exports.
+//! A remote total is the sum of all peers' counts for one key and epoch. The total that is written
+//! includes the key's base, and leaves out the hits that a reset has forgiven.
 
 use gabion_node::{Effect, Interval, LOSS_MARK, Node};
 use gabion_rule::{Key, RuleIdx};
@@ -82,7 +73,7 @@ impl Pump {
     }
 
     /// Takes effects from the node. Returns the number of remote totals, and whether the budget was
-    /// used up. Other effects are kept for the gossip thread's loop (the *driver*).
+    /// used up. Other effects are kept for the driver.
     ///
     /// A total for the reserved key `LOSS_MARK` is no real count. It is a peer's notice that hits
     /// of that epoch are lost, which usage reports must mention.
@@ -200,8 +191,8 @@ impl Pump {
             return;
         }
         // Two more kinds of key always need a row. Refunds have a key of their own, without which a
-        // client would be denied too early. A *quota* (see `Priority`) without a row would be
-        // missing from a usage export.
+        // client would be denied too early. A quota (see `Priority`) without a row would be missing
+        // from a usage export.
         let is_needed = is_needed || self.buckets.has_refunds(rule) || plan.priority.is_quota();
         let small = !is_needed && sum <= plan.limit / self.members(m.node).saturating_mul(2);
         let mut claimed = false;

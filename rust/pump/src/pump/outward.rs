@@ -1,18 +1,14 @@
-//! Moves local counts from the table's rows into the gossip node, which is called *announcing*
-//! them.
+//! Announces the local counts of the table's rows to the gossip node.
 //!
-//! Requests count their hits in one row per key, with one count per epoch. The pump runs on the
-//! gossip thread and collects the changed (*dirty*) rows in each turn. For each epoch of such a
-//! row, it announces the absolute value `base + row count`. The node ignores decreases, so
-//! announcing a row twice is harmless.
+//! For each epoch of a dirty row, the pump announces the absolute value `base + row count`. The
+//! node ignores decreases, so announcing a row twice is harmless.
 //!
 //! # Bases
 //!
-//! The table can evict a key's row, and the key's next row starts at zero. The *base* is the part
-//! of the key's local count that the table no longer holds. When a key newly *claims* a row, the
-//! count that was announced for it becomes the base, in each live epoch. Each claim raises the
-//! row's generation. So the pump recognises a new claim because that position of the table held
-//! another (generation, key) at its last visit, or was empty in the first pass over the table.
+//! When a key newly claims a row, which starts at zero, the count that was announced for it becomes
+//! the base, in each live epoch. Each claim raises the row's generation. So the pump recognises a
+//! new claim because that position of the table held another (generation, key) at its last visit,
+//! or was empty in the first pass over the table.
 //!
 //! The base is also written to the row, as part of the remote total. Decisions therefore see `row
 //! count + remote + base`, and an eviction neither loses announced hits nor counts them twice. Take
@@ -31,10 +27,10 @@
 //! (spec: adm-23). A row is visited for this as soon as a peer or a state file raises its announced
 //! count.
 //!
-//! An nginx worker that takes over gossip, as the new *leader*, is in this position. It has no
-//! bases, although peers may return what earlier leaders announced. A row that it sees in its first
-//! pass may be old, so only the correction above applies. A key that had a base can be undercounted
-//! by the hits between the old leader's last visit and the new leader's first. If the clock had
+//! An nginx worker that takes over gossip, as the new leader, is in this position. It has no bases,
+//! although peers may return what earlier leaders announced. A row that it sees in its first pass
+//! may be old, so only the correction above applies. A key that had a base can be undercounted by
+//! the hits between the old leader's last visit and the new leader's first. If the clock had
 //! stepped back into an earlier epoch, all hits of the later epoch were in the base, and can be
 //! lost with it.
 // defines: pmp-1, pmp-2, pmp-3, pmp-4, pmp-10, pmp-12
@@ -50,10 +46,9 @@ use crate::counters::Counters;
 use crate::limits;
 
 impl Pump {
-    /// Notes that a rule has *refunds*, which are hits that are given back and are counted under a
-    /// second key. A count on the reserved key [`Key::REFUND_MARK`] shows that a rule has any. Only
-    /// then do decisions and replays look that second key up.
-    /// spec: bud-6
+    /// Notes that a rule has refunds, which are counted under a second key. A count on the reserved
+    /// key [`Key::REFUND_MARK`] shows that a rule has any. Only then do decisions and replays look
+    /// that second key up. spec: bud-6
     #[cold]
     pub(super) fn expect_refunds<T: Counters + ?Sized>(&mut self, table: &T, rule: RuleIdx) {
         table.expect_refunds(rule);
@@ -84,9 +79,7 @@ impl Pump {
         count
     }
 
-    /// Announces the token buckets that need no replay, and removes them from `rows`. A *replay*
-    /// recomputes a key's debt from all members' hits, which is needless if the row's own latest
-    /// hits explain that debt. Such a row is called *lone*. spec: bkt-18
+    /// Announces the token buckets that need no replay, and removes them from `rows`. spec: bkt-18
     ///
     /// Only a token bucket's row that the pump has visited before, under the same key, can be lone.
     fn absorb_lone<T: Counters + ?Sized>(
@@ -163,8 +156,7 @@ impl Pump {
         if row.is_bucket() {
             let raised = self.buckets.absorb(m, row, claimed);
             // A replay can replicate the row's debt as a checkpoint, which must not happen to a
-            // debt from before a clock step or a reset. A *checkpoint* is a lower bound on the debt
-            // for all members.
+            // debt from before a clock step or a reset.
             let stale = self.rewind.is_running() || self.resets.contains(&(row.rule, row.key));
             self.buckets.replay(m, row.rule, row.key, !stale);
             return raised;

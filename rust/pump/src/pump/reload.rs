@@ -1,12 +1,5 @@
-//! Gives a running pump, its node and its grants the rules and the table of a reload.
-//!
-//! The pump moves counts between the counter table and the gossip node, and `Grants` has the
-//! requests that wait under exact limits. All three refer to a rule (a limiter, to the node) by its
-//! position, which a reload can change. The driver calls `Pump::reload` between two of its turns.
-//!
-//! gabiond, the Envoy module and the library change their rules inside the running node. nginx
-//! replaces its workers instead, so there a reload restarts gossip over the same shared memory, and
-//! this module is not used.
+//! Gives a running pump, its node and its grants the rules and the table of a reload. nginx does
+//! not use this module, since a reload there restarts gossip over the same shared memory.
 //!
 //! A reload keeps the node's connections to its peers, its counts, bans and resets, and the
 //! requests in flight. Peers see no silence, and a rule that is the same afterwards gives the same
@@ -65,9 +58,8 @@ pub struct Reload<'r, T: ?Sized> {
 impl Pump {
     /// Adopts a reload, and returns the new position of each limiter.
     ///
-    /// Hits are *announced* when the pump passes them to the node. The old table's last hits are
-    /// announced before anything is renumbered. A rule counts as `changed` if it is new, or if its
-    /// algorithm or parameters differ.
+    /// The old table's last hits are announced before anything is renumbered. A rule counts as
+    /// `changed` if it is new, or if its algorithm or parameters differ.
     pub fn reload<T: Counters + ?Sized>(
         &mut self,
         reload: Reload<'_, T>,
@@ -173,7 +165,7 @@ impl Pump {
             is_same[usize::from(to)] = old.plan == new.plan;
         }
         // The node keeps removed limiters at positions after the configured ones. The pump drops
-        // its bases (hits of evicted rows) and waiting totals for those.
+        // its bases and waiting totals for those.
         let is_configured = |rule| usize::from(rule) < specs.len();
         self.bases
             .renumber(renumbering, is_configured, self.tunables.bases_max);

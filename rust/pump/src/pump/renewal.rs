@@ -1,19 +1,17 @@
 //! Continues under a new incarnation after peers have retired this one.
 //!
-//! An incarnation identifies one run of a member. Peers retire one that seems to have left, and
-//! move its counts to an archive. If the member was only cut off, it finds itself retired when it
-//! returns. It then logs a warning and *renews*: it takes a new incarnation, records that in the
-//! table, and reconnects as if it had restarted.
+//! A member that was only cut off finds itself retired when it returns. It then logs a warning and
+//! *renews*: it takes a new incarnation, records that in the table, and reconnects as if it had
+//! restarted.
 //!
-//! The pump reads each key's local count from its row in the counter table, and announces it to the
-//! gossip node as an absolute value. Peers have already archived part of those counts, so
-//! announcing them under the new incarnation would count them twice. Every row is therefore rebuilt
-//! first, with its local counts as remote ones, and only then does the incarnation change. If the
-//! process dies in between, its successor is still retired and starts over.
+//! Peers have already archived part of its local counts, so announcing them under the new
+//! incarnation would count them twice. Every row is therefore rebuilt first, with its local counts
+//! as remote ones, and only then does the incarnation change. If the process dies in between, its
+//! successor is still retired and starts over.
 //!
-//! Rules that are not replicated (local rules) keep their rows. So do rules with `pace: strict`,
-//! under which a member checks its local count against a fixed share of the limit. A strict rule is
-//! then not replicated until its next epoch, when that count starts from zero.
+//! Local rules keep their rows. So do rules with `pace: strict`, under which a member checks its
+//! local count against a fixed share of the limit. A strict rule is then not replicated until its
+//! next epoch, when that count starts from zero.
 // defines: rep-25
 
 use gabion_admit::Pacing;

@@ -2,14 +2,12 @@
 //!
 //! Replicated counts only grow, so a reset does not lower them. It records in the gossip node how
 //! many hits are *forgiven*, and each member gives the key's row in its counter table the node's
-//! total minus that amount. The pump does this in each turn: `queue_resets` collects the keys, and
-//! `rebuild_reset_rows` corrects their rows.
+//! total minus that amount.
 //!
 //! A row's local counts cannot fall, so a row that holds forgiven hits is freed and claimed again.
-//! The local hits that were announced to the node until then become the key's *bases*, which later
-//! counts are added to. A freed row reads as unused until it is rebuilt, so any other row is
-//! corrected in place. That is not done while peers have *retired* this run of the member and it
-//! must rebuild all its rows.
+//! The local hits that were announced to the node until then become the key's bases. A freed row
+//! reads as unused until it is rebuilt, so any other row is corrected in place. That is not done
+//! while peers have retired this run of the member and it must rebuild all its rows.
 //!
 //! A member that starts learns of earlier resets again. It applies them only once it has caught up
 //! with its peers, because it needs all counts to rebuild a row. The table can outlive a pump, as
@@ -18,9 +16,6 @@
 //!
 //! Each rebuild has a number, which the table records. The bases are saved under that number with
 //! the node's state, for the next pump (spec: pmp-16).
-//!
-//! A token bucket has a history of hits per interval of time instead, from which a replay computes
-//! its debt.
 // defines: ord-13
 
 use gabion_node::{Base, Interval, Node, Now};
