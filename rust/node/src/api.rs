@@ -1,10 +1,4 @@
 //! The node's configuration, inputs and effects.
-//!
-//! The node is the replication state machine of one cluster member, and does no I/O. Its caller,
-//! the driver, builds it from a `Config`, passes each event to it as an `Input`, and applies each
-//! `Effect` that comes out. For example, a local hit enters as `Input::Own`. Once it has reached a
-//! peer, it leaves that peer's node as `Effect::RemoteTotal`, which goes into the counters that
-//! decide requests.
 
 use std::net::SocketAddr;
 
@@ -150,9 +144,8 @@ pub enum Note {
         /// The address of a member that shares it.
         addr: SocketAddr,
     },
-    /// Two live members have the same *ordinal*, the configured number that selects a member's
-    /// fixed share of a limit under `pace=strict`. Both use the same share, so more than the limit
-    /// may be admitted. spec: pace-10
+    /// Two live members have the same ordinal (see [`crate::Node::set_ordinal`]). Both use the same
+    /// share, so more than the limit may be admitted. spec: pace-10
     DuplicateOrdinal {
         /// The ordinal.
         ordinal: u32,
@@ -193,8 +186,7 @@ pub enum Note {
         /// The source address.
         addr: SocketAddr,
     },
-    /// The store of replicated counts, which has one *cell* per key and epoch, is full and is
-    /// dropping counts; raise `max_cells`.
+    /// The cell store is full and is dropping counts; raise `max_cells`.
     CellsFull,
     /// One origin has used its share of the cell store (`Tunables::origin_share_ppm`), and its
     /// counts are being dropped.
@@ -209,8 +201,7 @@ pub enum Note {
         /// Address of the peer.
         addr: SocketAddr,
     },
-    /// The limit on replicated settings has been reached: resets of limiters, runtime flags, or
-    /// *tombstones*, which record such things as the reset of one key.
+    /// The limit on registers has been reached: resets of limiters, runtime flags, or tombstones.
     RegistersFull,
     /// More peers were discovered than [`crate::limits::MAX_PEERS`].
     TooManyPeers,
@@ -278,8 +269,7 @@ pub struct PeerView {
     pub staleness_ns: u64,
     /// Frames that were sent to it and await an ack.
     pub in_flight: usize,
-    /// Entries of the dirty log, the list of this member's published updates, that the peer has not
-    /// been sent.
+    /// Entries of the dirty log that the peer has not been sent.
     pub backlog: u64,
     /// How its limiters differ from this member's.
     pub differences: Differences,
@@ -296,8 +286,7 @@ pub struct Count {
     pub origin: Origin,
     /// The counter key.
     pub key: Key,
-    /// Hits, or an encoded [`crate::Record`] if the epoch is a [`crate::Interval`], which is a time
-    /// interval of a token bucket's history. Of two values for the same count, the larger is the
-    /// later one.
+    /// Hits, or an encoded [`crate::Record`] if the epoch is a [`crate::Interval`]. Of two values
+    /// for the same count, the larger is the later one.
     pub value: u32,
 }

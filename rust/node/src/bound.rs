@@ -4,20 +4,7 @@
 //! The bound is only reported, and affects neither decisions nor gossip. The cost of computing it
 //! grows with links, limiters and recently active origins, not with keys.
 //!
-//! Below, L is a limiter's limit or burst, and n is the number of members, including this one. The
-//! *floor* is the minimum interval between send rounds. The *heartbeat* is the longest that a
-//! non-urgent update waits.
-//!
-//! Further terms:
-//!
-//! - The driver is that loop, and a *stall* is a pause of it that is longer than a turn.
-//! - The *error budget* is the fraction of a key's remaining quota that all members together may
-//!   hold back. A row is *urgent* once it has a member's share of that. Other rows are *batched*
-//!   until the heartbeat, or under heavy load *deferred* for up to 1.75 s.
-//! - A peer is *reachable* if it is caught up and updates pass in both directions.
-//! - With *forwarding*, rows travel through random peers, and not directly to every peer.
-//! - A token bucket's hits are replicated per interval, and members *replay* them in order. Its
-//!   `series` gives the width of those intervals and the refill rate.
+//! Below, L is a limiter's limit or burst, and n is the number of members, including this one.
 //!
 //! # Derivation
 //!
@@ -136,8 +123,7 @@ pub struct RuleBound {
 }
 
 impl RuleBound {
-    /// The bound of a rule with `pace=strict`. Each member then has a fixed share of the limit,
-    /// selected by its configured number (its *ordinal*). With distinct ordinals such a rule never
+    /// The bound of a rule with `pace=strict`. With distinct ordinals such a rule never
     /// over-admits, so its bound is 0 and only the staleness remains.
     // defines: bnd-10
     pub fn strict(self) -> RuleBound {

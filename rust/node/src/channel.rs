@@ -1,5 +1,4 @@
-//! A reliable, ordered stream of [`Message`]s to and from one peer, which carries the requests for
-//! quota and the grants of exact limits, and the numbers of requests in flight.
+//! A reliable, ordered stream of [`Message`]s to and from one peer, for exact limits and slots.
 //! spec: exa-11, exa-12
 //!
 //! Each side numbers its messages. A [`Segment`] carries some of them, and a cumulative ack of the
@@ -10,17 +9,6 @@
 //! said, which is how the grants of a member that stopped answering come back. A new channel has an
 //! even generation. A channel that gives up on a *silent* peer takes an odd one, so that the peer
 //! can tell that it was taken for dead.
-//!
-//! A channel does no I/O. The node queues messages with `push`, calls `transmit` whenever it fills
-//! a frame for the peer, and passes each segment that arrives to `receive`. What the channel
-//! delivers, and its opening and closing, become events for `crate::ownership`.
-//!
-//! Under an *exact* limit, one member owns each key. Other members ask it for quota, and *release*
-//! each *grant* afterwards. A grant is *charged* if its hits were counted. The stream is *open*
-//! once the peer's generation is known.
-//!
-//! The timeout is two round trips plus 5 ms, and later attempts are at most a round trip plus 30 ms
-//! apart. An ack, or the release of a charged grant, waits up to 2 ms for another frame.
 //!
 //! To notice a dead owner within about 800 ms, a member pings the peer with the next id every 200
 //! ms, and the holders of its grants every 100 ms. It also pings a peer that another member has
@@ -60,7 +48,7 @@ pub(crate) struct Channel {
     pub(crate) member: u64,
     /// This side's generation. It is odd if it began by giving up on the peer.
     generation: u64,
-    /// The peer's generation; 0 until the stream is open.
+    /// The peer's generation. The stream is *open* once that is known, and it is 0 until then.
     theirs: u64,
     /// The unacknowledged messages. The first has the number `acked`, and the first `sent` of them
     /// have been transmitted.
@@ -68,8 +56,8 @@ pub(crate) struct Channel {
     acked: u64,
     sent: usize,
     /// Messages that must not overtake this member's counts. Each waits until the peer has
-    /// acknowledged the log of published counts (the dirty log) up to the given position. The node,
-    /// and not this file, fills and empties this queue.
+    /// acknowledged the dirty log up to the given position. The node, and not this file, fills and
+    /// empties this queue.
     pub(crate) deferred: VecDeque<(u64, Message)>,
     /// The number of the next message to deliver.
     received: u64,

@@ -1,13 +1,8 @@
-//! Schedules the node's periodic tasks (*chores*), such as expiry and upkeep, so that they rarely
-//! wake an idle thread.
+//! Schedules the node's periodic tasks, so that they rarely wake an idle thread.
 //!
-//! A chore runs in the first call of the node after it is due, but its deadline, at which the
-//! driver (the loop that calls the node) must wake up for it, is an eighth of a period later.
-//!
-//! For example, a chore with a period of 1 s is due after 1 s and has its deadline after 1.125 s.
-//! Each run at the deadline shifts the chore by 125 ms, until a keepalive, which is sent every
-//! second anyway, falls between the two times. From then on the chore runs in the keepalive's call,
-//! and needs no wake-up of its own.
+//! A task runs in the first call of the node after it is due, but its deadline is an eighth of a
+//! period later. Each run at the deadline shifts the task, until a keepalive falls between the two
+//! times. From then on it runs in the keepalive's call, and needs no wake-up of its own.
 
 /// A chore may be late by its period divided by this.
 const SLACK_PART: u64 = 8;

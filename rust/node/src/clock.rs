@@ -1,19 +1,9 @@
-//! Synchronises cluster time, so that all members agree on epoch boundaries.
+//! Synchronises cluster time, so that all members count simultaneous hits in the same epoch.
 //!
-//! *Cluster time* is a member's Unix time at start-up, advanced by its monotonic clock, plus a
-//! correction that this module computes. Acks yield samples of each peer's clock offset. Once a
-//! second, a member moves towards the median of all clocks, including its own: it *steps* (jumps) a
-//! large offset and *slews* (gradually corrects) a small one. When the median is a tie between
-//! distant clocks, the side with the oldest clock wins.
-//!
-//! Agreement alone would let the cluster drift away from real time, so [`hosts`] also pulls cluster
-//! time towards the wall clocks of the members' hosts.
-//!
-//! The node passes samples to `Clock::sample` as acks arrive, and calls `Clock::adjust` on every
-//! tick. The clock only computes the correction, which the node's caller applies. Agreement matters
-//! because an epoch is a limiter's time bucket: members whose clocks differ would count
-//! simultaneous hits in different buckets. A clock's *age* is the time since it started, or since
-//! its host's wall clock last jumped.
+//! Acks yield samples of each peer's clock offset. Once a second, a member moves towards the median
+//! of all clocks, including its own. Agreement alone would let the cluster drift away from real
+//! time, so [`hosts`] also pulls cluster time towards the hosts' wall clocks. This module only
+//! computes the correction, which the node's caller applies.
 
 use std::collections::{BTreeMap, BTreeSet};
 

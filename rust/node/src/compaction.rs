@@ -1,9 +1,6 @@
 //! Decides which departed origins to retire, and when.
 //!
-//! An origin is one run of a member: its node id and a number for the run, the incarnation.
-//! Retiring it merges its counts into one archive count per key (see `store::archive`), so that
-//! memory does not grow with restarts. Retiring an origin that is still running loses hits, so the
-//! conditions are cautious:
+//! Retiring an origin that is still running loses hits, so the conditions are cautious:
 //!
 //! - Only the longest-running member retires origins. It must reach every listed peer, and have no
 //!   repair running. The node checks these conditions before it asks the [`Compactor`].
@@ -14,10 +11,6 @@
 //! - At least four origins must be eligible, since retiring takes a pass over the store.
 //!
 //! A member without gossip that holds 16 origins does not wait for their counts to settle.
-//!
-//! Once a second the node passes a hash (digest) of each origin's counts to `Compactor::review`,
-//! which times how long they stay unchanged. The node then replicates a retirement for the origins
-//! that `review` returns, where possible as the ranges of `Compactor::ranges`.
 // defines: rep-21
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,8 +72,8 @@ impl Compactor {
         }
     }
 
-    /// Takes the current digest of every origin that the store could retire, and returns those to
-    /// retire: none, unless at least [`MIN_ORIGINS`] are eligible.
+    /// Once a second, takes the current digest of every origin that the store could retire, and
+    /// returns those to retire: none, unless at least [`MIN_ORIGINS`] are eligible.
     pub(crate) fn review(
         &mut self,
         digests: BTreeMap<Origin, u64>,
@@ -116,7 +109,7 @@ impl Compactor {
     }
 
     /// The incarnation ranges that retire the `eligible` origins of the last review, which must
-    /// have *dated* incarnations: numbers that sort by the minute at which the run began.
+    /// have [dated](dated_incarnation) incarnations.
     ///
     /// Below the newest eligible incarnation, the ranges also cover every incarnation over an hour
     /// old that is neither protected nor still waiting to be eligible, so the retired set has gaps

@@ -1,12 +1,4 @@
-//! The state that all of a node's components share: configuration, the current time, the cell
-//! store, pending effects and statistics. Also decides which epochs are accepted.
-//!
-//! The components (membership, replication, repair and forwarding) each own their private state,
-//! and borrow the `Context` for everything else. None of them therefore needs a reference to the
-//! node or to the node's other fields.
-//!
-//! A token bucket is replicated as intervals, which are encoded as special epoch numbers. A limiter
-//! has a `series` if it is such a bucket. A *note* is a throttled warning for operators.
+//! The state that all of a node's components share, and the test of which epochs are accepted.
 
 use std::cmp::Ordering;
 
@@ -33,8 +25,7 @@ pub(crate) struct Context {
     pub(crate) t: Tunables,
     /// The time of the latest call of the node.
     pub(crate) now: Now,
-    /// The number of members, this one included. They share each rule's *error budget*, the hits
-    /// that may be admitted before peers must be told.
+    /// The number of members, this one included. They share each rule's error budget.
     pub(crate) members: u64,
     /// How many addresses of the peer set got no link, because there were too many.
     pub(crate) peers_left_out: u64,
@@ -102,8 +93,7 @@ impl Context {
         }
     }
 
-    /// Queues a cell whose *remote total* (the sum of the other origins' counts) rose, to be
-    /// reported once when effects are polled.
+    /// Queues a cell whose remote total rose, to be reported once when effects are polled.
     pub(crate) fn queue_total(&mut self, id: u32) {
         self.outbox.total_rose(&mut self.cells, id);
     }
@@ -148,8 +138,8 @@ impl Context {
     ///
     /// Cells that a backward clock step puts out of this range are dropped, and counted in the
     /// statistics as void. After any step of more than 50 ms the member requests every peer's
-    /// *digest list* (hashes of its counts), to fetch what it rejected under the old time. Expiry
-    /// drops all cells of a (limiter, epoch) at once, and frees their memory incrementally.
+    /// digest list, to fetch what it rejected under the old time. Expiry drops all cells of a
+    /// (limiter, epoch) at once, and frees their memory incrementally.
     ///
     /// The request for digest lists waits until the new time is in use, because the member would
     /// otherwise reject the replies.

@@ -1,19 +1,8 @@
 //! Shares denied keys with peers, and encodes bans as replicated registers. spec: ban-6, ban-8
 //!
-//! Operators can list the keys that the cluster is denying, so each member tells its peers how
-//! often it has denied each key. Those figures are only informational. A *ban* denies a key's
-//! requests for a set time, and does affect decisions.
-//!
-//! The denial log has one entry for each key that this member has denied recently or banned. A key
-//! moves to the end of the log when its entry changes, and each link sends the entries after its
-//! cursor. Peers do not forward them.
-//!
-//! A ban must reach every member, so it travels instead as a *tombstone*: a record that every
-//! member stores and passes on until it expires. It uses the encoding of a key reset with an
-//! impossible epoch, which releases without bans pass on unharmed.
-//!
-//! A `Scope` names a rule's counters since their last reset. A `Plan` is the content of the next
-//! frame to one peer.
+//! Denials only inform operators, so peers do not forward them. A ban affects decisions and must
+//! reach every member, so it travels as a tombstone: a key reset with an impossible epoch, which
+//! releases without bans pass on unharmed.
 
 use std::collections::BTreeMap;
 
@@ -54,6 +43,8 @@ pub(crate) fn ban_of(tombstone: &Tombstone) -> Option<((Scope, Key), Dated)> {
     }
 }
 
+/// One entry for each key that this member has denied recently or banned. A key moves to the end
+/// when its entry changes, and each link sends the entries after its cursor.
 #[derive(Debug, Default)]
 pub(crate) struct DenialLog {
     /// Each entry with its expiry in milliseconds, by position.

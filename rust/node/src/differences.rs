@@ -1,12 +1,5 @@
-//! Records how one peer's limiters (the counters of its rules) differ from this member's, for
-//! operators.
-//!
-//! When a link comes up, and after a reload, each member sends a digest (hash) of each limiter's
-//! settings. The link keeps one `Differences`, which is updated as those digests arrive and is
-//! shown on status pages. An operator can thus see, for example, a rollout that has changed a limit
-//! on only some members.
-//!
-//! The lists are bounded and purely informational: each member enforces its own limits.
+//! Records how one peer's limiters differ from this member's, so that status pages can show an
+//! unfinished rollout. The lists are only informational: each member enforces its own limits.
 
 use gabion_rule::RuleIdx;
 

@@ -1,12 +1,8 @@
-//! Caches each link's next deadline.
+//! Caches each link's next deadline, because the node asks for the earliest after every event, and
+//! computing one consults every component.
 //!
-//! A link is the node's state for one peer, and its deadline is the time at which it must next send
-//! something or handle a timeout. The node asks for the earliest deadline after every event, but
-//! computing one link's deadline consults every component. So the node calls `set` when one link
-//! changes, and `invalidate` when all may have, after which it recomputes them with `set_all`.
-//!
-//! Links are grouped into blocks, each with its minimum. Finding the earliest deadline or the next
-//! due link scans blocks rather than links, so idle links cost little in a large cluster.
+//! Links are grouped into blocks, each with its minimum, so idle links cost little in a large
+//! cluster.
 
 /// Links per block.
 const BLOCK: usize = 16;

@@ -1,22 +1,8 @@
 //! Measures how fast each origin admits hits for each limiter, as input to the reported bound.
 //! spec: bnd-5
 //!
-//! The *bound* estimates how many hits the cluster may admit beyond a limit. It depends on how many
-//! hits can be in transit between members, and so on how fast each member admits them. The node
-//! calls `Flows::note` whenever a count rises.
-//!
-//! A *flow* is the traffic of one origin on one limiter, across all keys. It keeps three maxima
-//! over the last 5 to 10 s: the hits in a 100 ms interval, the burst above that rate (the peak
-//! level of a leaky bucket that drains at the rate), and the largest single increase of one count.
-//!
 //! Callers leave out increases that say nothing about the current rate: those from catching up with
-//! a newly connected peer, and *deferred* increases, which the sender has delayed on purpose to
-//! gather hits, if they are no larger than a member may hold back. The sender marks the latter by
-//! naming itself as their origin.
-//!
-//! Recording costs one update for each local count, and one for each group of counts in a received
-//! frame. Beyond [`FLOWS_MAX`] flows, new origins are attributed to this member, which can
-//! understate the bound, because their hits then share one member's cap.
+//! a newly connected peer, and deferred increases that are no larger than a member may hold back.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +39,8 @@ impl<T: Copy + Default + Ord> Maximum<T> {
     }
 }
 
-/// The recent hits of one origin for one limiter.
+/// The recent hits of one origin for one limiter, across all keys. Its maxima cover the last 5 to
+/// 10 s.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Flow {
     /// The number of the current 100 ms interval on the monotonic clock, and the hits in it so far.
@@ -150,7 +137,8 @@ impl Flow {
     }
 }
 
-/// All flows. This member's hits are filed under [`NO_ORIGIN`].
+/// All flows. This member's hits are filed under [`NO_ORIGIN`]. So are those of new origins beyond
+/// [`FLOWS_MAX`] flows, which can understate the bound, because they then share one member's cap.
 #[derive(Debug, Default)]
 pub(crate) struct Flows {
     flows: BTreeMap<(RuleIdx, OriginIdx), Flow>,

@@ -1,7 +1,5 @@
 //! Forwarding, the alternative to the full mesh for large clusters.
 //!
-//! Every member must learn every other member's counts.
-//!
 //! In the mesh, each member sends its own counts to every peer: one hop, but O(n) frames per round
 //! for n members. With forwarding, each round goes to a few random peers, which pass on what is new
 //! to them in their next round: several hops, but O(log n) frames.
@@ -29,12 +27,6 @@
 //! Packets use the links' usual acks, window and loss detection. A lost packet is resent unchanged,
 //! unless it is over 4 s old or the peer has missed three frames. Other forwarders and anti-entropy
 //! then cover it.
-//!
-//! # Terms
-//!
-//! - *Anti-entropy* periodically compares hashes of counts with one random peer, and a *repair*
-//!   then fetches the rows that differ.
-//! - An *alias* is an unused second address of a member.
 // defines: dis-1, dis-2, dis-3, dis-4, dis-5
 
 mod packet;
@@ -105,8 +97,7 @@ pub(crate) struct Forwarding {
     floor_ns: u64,
     /// When forwarded rows last arrived.
     heard_ns: Option<u64>,
-    /// When the next anti-entropy exchange is due. It compares *whole* digests, which are hashes of
-    /// all origins' counts in an epoch group.
+    /// When the next anti-entropy exchange is due.
     entropy_next_ns: u64,
     /// For each link, the numbers of the packets to send.
     queues: Vec<VecDeque<u64>>,

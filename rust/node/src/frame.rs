@@ -1,20 +1,8 @@
 //! Assembles one outgoing frame.
 //!
-//! A frame is one datagram to one peer, and consists of typed *sections*. The node's components add
-//! content to a [`Plan`] in priority order, each reserving an upper bound of its size, so that
-//! writing cannot run out of space. The plan is then written, and yields a [`Carried`], which says
-//! what to resend if the frame is lost.
-//!
-//! A plan holds rows only as references to cells, the store's records for one limiter, epoch and
-//! key. Their counts are read when the frame is written, and rows of the same epoch group (limiter
-//! and epoch) and origin then share one section.
-//!
-//! Two logs say what a link has yet to send. A *digest list* gives the peer hashes of this member's
-//! counts, from which the peer finds the rows that it lacks.
-//!
-//! *Relayed* rows are another member's, passed on because it cannot reach the peer. With
-//! *forwarding*, rows travel in ready-encoded *packets* through random peers. The *status* tells
-//! the peer about this member itself, such as its clock.
+//! The node's components add content to a [`Plan`] in priority order, each reserving an upper bound
+//! of its size, so that writing cannot run out of space. A plan refers to rows by their cells,
+//! whose counts are read only when the frame is written.
 
 use gabion_rule::denied::Denials;
 use gabion_wire::{
@@ -130,8 +118,7 @@ impl SpreadPlan {
 pub(crate) struct Row {
     group: u32,
     /// `None` is this member. [`NO_ORIGIN`] is this member too, but its section then names the
-    /// origin explicitly. That tells the peer that the rows were *deferred*: delayed to gather
-    /// hits.
+    /// origin explicitly. That tells the peer that the rows were deferred.
     origin: Option<u16>,
     /// Keeps the planned order within a section when rows are sorted.
     order: u32,
@@ -162,15 +149,13 @@ pub(crate) struct Plan {
     pub(crate) denial_cursor: Option<u64>,
     /// The peers that this member cannot reach, so that another member relays to them.
     pub(crate) unreached: Option<Vec<u64>>,
-    /// This member's configured number, which selects its fixed share of a limit under
-    /// `pace=strict`.
     pub(crate) ordinal: Option<u32>,
     pub(crate) status: Option<Status>,
-    /// The digests of this member's *lookups* (lists from files or URLs), which go with the status.
+    /// The digests of this member's lookups, which go with the status.
     pub(crate) lookups: Vec<LookupDigest>,
-    /// Messages and an ack of the link's channel, the reliable stream for exact limits.
+    /// Messages and an ack of the link's channel.
     pub(crate) segment: Option<Segment>,
-    /// Encoded parcels (single messages that are never resent), one after the other.
+    /// Encoded parcels, one after the other.
     pub(crate) parcels: Vec<u8>,
     /// Whether to tell the peer that this member is stopping.
     pub(crate) leave: bool,

@@ -1,9 +1,7 @@
-//! Incarnations that sort by the time at which they were drawn, so that one range of numbers can
-//! name any number of departed members. An incarnation identifies one run of a member. spec: rep-23
+//! Incarnations that sort by the time at which they were drawn. spec: rep-23
 //!
-//! Each restart leaves counts under an old incarnation, which the cluster later *retires* by
-//! merging them into one count per key. Members must remember what is retired. With purely random
-//! numbers that list would grow with every restart, but with dated ones it stays a few `Ranges`.
+//! Members must remember which incarnations are retired. With purely random numbers that list would
+//! grow with every restart, but with dated ones it stays a few `Ranges`.
 //!
 //! ```text
 //! marker 0xda7, 12 bits | minutes since 1970, 26 bits | random, 26 bits

@@ -1,13 +1,11 @@
 //! Encodes a token bucket's history as epochs and counts, so that it replicates like a window's.
 //!
-//! The node replicates hits as counts: numbers per key, epoch and origin (one run of a member),
-//! which merge by maximum. A token bucket's state depends on when its hits came, so it is not such
-//! a count. Each origin therefore records, per key and interval, its hits and the time of the
+//! A token bucket's state depends on when its hits came, so it is not a count that merges by
+//! maximum. Each origin therefore records, per key and interval, its hits and the time of the
 //! first. Members *replay* all origins' records in time order to compute the bucket's *debt*: the
 //! tokens that are spent and not yet refilled.
 //!
-//! An interval travels as an epoch number, and a record as a count. A *checkpoint* is a second kind
-//! of record, which states a debt that the recorded hits alone do not show. The layouts, with each
+//! An interval travels as an epoch number, and a [`Record`] as a count. The layouts, with each
 //! field's width in bits, are:
 //!
 //! ```text

@@ -1,11 +1,7 @@
-//! Remembers the limits of recently charged keys that have a limit of their own, as under a rule
-//! with tiers. spec: rep-26
+//! Caches the limits of recently charged keys that have a limit of their own. spec: rep-26
 //!
-//! How soon a key's hits must be replicated depends on how close the key is to its limit, but the
-//! store knows only the limiter's smallest limit. This cache supplies the real one. A key that is
-//! missing is treated as if it had the smallest limit, which only publishes its hits sooner. The
-//! cache can therefore be small and lossy: each key has one possible entry, and overwrites any
-//! other key in it.
+//! A key that is missing is treated as if it had the limiter's smallest limit, which only publishes
+//! its hits sooner. The cache can therefore be small and lossy.
 
 use std::collections::BTreeMap;
 

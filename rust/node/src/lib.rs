@@ -23,12 +23,11 @@
 //!   has echoed a nonce.
 //! - A *register* is a replicated setting: a reset generation, a flag or a tombstone. A
 //!   *tombstone* records a key reset, a retired origin, or a removed limiter whose counts are kept.
-//! - The *dirty log* lists this member's published rows in order. Each link sends from it.
+//! - To *publish* a row is to release it for sending. The *dirty log* lists this member's published
+//!   rows in order, and each link sends from it.
 //! - A *digest* is the row count and hash of one origin's counts in an epoch group. A *whole*
 //!   digest covers all origins.
 //! - An *archive* is one count per key that replaces the counts of retired (departed) origins.
-//! - An *interval* is a time interval of a token bucket's history, encoded as an epoch; see
-//!   [`Interval`].
 //! - The *driver* is the loop that calls the node, and a *turn* is one pass of it. The *pump* moves
 //!   counts between the node and the *table*, the counters that decide requests.
 #![forbid(unsafe_code)]

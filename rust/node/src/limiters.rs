@@ -1,14 +1,7 @@
 //! The node's limiters, and the mapping between their local indexes and their names on the wire.
 //!
-//! A limiter is a rule's set of counters. Members may order their rules differently, so frames name
-//! a limiter by a hash (`LimiterSpec::short`). A token bucket has a second name for the intervals
-//! of its history, which does not depend on its rate.
-//!
-//! After the configured limiters come the *retained* ones: limiters that this member does not
-//! enforce, but whose counts it keeps because a removed rule may return.
-//!
-//! A token bucket's intervals are encoded as special epoch numbers, which `Interval::of`
-//! recognises.
+//! Members may order their rules differently, so frames name a limiter by a hash. A token bucket
+//! has a second name for its intervals, which does not depend on its rate.
 
 use std::collections::BTreeMap;
 

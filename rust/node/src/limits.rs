@@ -1,14 +1,7 @@
-//! The node's fixed limits and tunable settings.
-//!
-//! The node replicates one member's counts. Every queue and table in it is bounded, so that no peer
-//! or client can make it use unlimited memory or time. The constants are the bounds that are fixed
-//! at compile time, and `Tunables` has those that the node's caller chooses.
-//!
-//! *Urgent* rows are published in the next send round, and the others (*cold* rows) within the
-//! heartbeat.
+//! The node's fixed limits and tunable settings. Every queue and table is bounded, so that no peer
+//! or client can make the node use unlimited memory or time.
 
-/// Rate and burst limit, per source, on frames from unverified sessions (unknown senders). A
-/// session is *verified* once it has echoed a nonce in the handshake, whose frames are *hellos*.
+/// Rate and burst limit, per source, on frames from unverified sessions (unknown senders).
 pub const STRANGER_FRAMES_PER_S: u64 = 200;
 /// The number of budgets that sources are hashed into.
 pub const STRANGER_SOURCES: usize = 256;
@@ -57,8 +50,8 @@ pub(crate) const MAX_RELAY_ROWS: usize = 4_096;
 pub(crate) const MAX_REPAIRS: usize = 1_024;
 /// Most repair requests that one link serves at a time; the peer retries the rest.
 pub(crate) const MAX_JOBS_PER_LINK: usize = 8;
-/// Most *effects* (outputs for the node's caller) waiting to be polled; further ones are dropped
-/// and counted. Changed totals are queued separately, and are exempt.
+/// Most effects waiting to be polled; further ones are dropped and counted. Changed totals are
+/// queued separately, and are exempt.
 pub(crate) const MAX_EFFECTS: usize = 1_024;
 /// Most addresses in a peer set; the rest are ignored and counted.
 pub const MAX_PEERS: usize = 1_024;
@@ -78,21 +71,19 @@ pub const MAX_LIMITERS: usize = u16::MAX as usize;
 /// Replies to an unverified source total at most this many times the bytes it sent. spec: link-4
 pub const UNPROVEN_REPLY_FACTOR: u64 = 3;
 
-/// The number of reset generations that every release can hold. Each limiter that an operator has
-/// reset has one, and each further reset raises it. This release holds at least [`MAX_TOMBSTONES`].
-/// spec: ord-6
+/// The number of reset generations that every release can hold. This release holds at least
+/// [`MAX_TOMBSTONES`]. spec: ord-6
 pub const MAX_GENERATIONS: usize = 1_024;
 /// Flags a member keeps, whether it knows the flag or not. spec: ord-6
 pub const MAX_FLAGS: usize = 1_024;
-/// Most registers of *former keys*, which have left a *lookup* (an operator's list, such as of
-/// customers). State files and members of release 0.5 have such registers. spec: use-12
+/// Most registers of [former keys](gabion_wire::FormerKey). State files and members of release 0.5
+/// have such registers. spec: use-12
 pub(crate) const MAX_FORMER_KEYS: usize = 65_536;
 /// Most registers that say what an export of usage may lack, such as since when a rule is counted,
 /// a time whose hits may be missing, or that a member has stopped. spec: use-8
 pub(crate) const MAX_EXPORT_NOTES: usize = 16_384;
 /// Most key resets (one per key and epoch) that a member with the smallest cell budget keeps. It
-/// keeps as many *retirements*, which record that a departed origin's counts were merged.
-/// spec: ord-15
+/// keeps as many retirements. spec: ord-15
 pub const MAX_TOMBSTONES: usize = 4_096;
 /// Most registers in one frame, which leaves about half of it for rows.
 pub(crate) const REGISTERS_PER_FRAME: usize = 24;
@@ -187,7 +178,7 @@ pub struct Tunables {
     pub origin_share_ppm: u32,
     /// Most origins (node, incarnation) known at once.
     pub max_origins: u16,
-    /// Most *epoch groups* held at once. An epoch group has the cells of one limiter and epoch.
+    /// Most epoch groups held at once.
     pub max_epoch_groups: u32,
     /// Entries in the dirty log of published rows (4 bytes each); rounded up to a power of two.
     pub dirty_log_entries: u32,
@@ -204,10 +195,10 @@ pub struct Tunables {
     pub repair_backoff_ns: u64,
     /// Members' clocks are assumed to agree within this after synchronisation, nanoseconds.
     pub max_skew_ns: u64,
-    /// A clock offset beyond this is corrected in one jump (a *step*), nanoseconds. A quarter of
-    /// the smallest epoch applies instead, if that is smaller.
+    /// A clock offset beyond this is stepped, nanoseconds. A quarter of the smallest epoch applies
+    /// instead, if that is smaller.
     pub clock_step_ns: u64,
-    /// How fast a smaller offset is corrected gradually (*slewed*), parts per million.
+    /// How fast a smaller offset is slewed, parts per million.
     pub clock_slew_ppm: u64,
     /// Most links to addresses outside the peer set.
     pub max_provisional_links: usize,

@@ -1,36 +1,7 @@
 //! Membership: the links to peers, with their handshakes, acks and failure detection.
 //!
-//! Members exchange UDP datagrams (*frames*), so this component supplies what a connection would.
-//! It verifies who is at each address, numbers and acknowledges frames, and notices when a peer
-//! falls silent. The node passes every received frame through it before any count is read.
-//! Replication and repair decide what the frames contain.
-//!
-//! There is one [`Link`] per peer address, identified by its index, the *link id*. Changes to links
+//! Every received frame passes through this component before any count is read. Changes to links
 //! are queued as [`LinkEvent`]s, from which the other components keep their own per-link state.
-//!
-//! The methods of [`Membership`] are grouped by job: `peers` brings links up and down, `frames`
-//! checks and begins frames, `status` and `standing` track what peers announce, and `relay` routes
-//! rows around broken links.
-//!
-//! # Who is at an address
-//!
-//! - The *node id* names a member.
-//! - The *incarnation* names one run of that member, and lasts as long as the memory with its
-//!   counters. Together they are an *origin*, under which counts are kept.
-//! - The *session* rises when gossip restarts but the counters stay, as at a reload of nginx.
-//! - A *nonce* is a random number that each side sends in the handshake. A peer that echoes this
-//!   member's nonce is *verified*. A new nonce from a known session may mean a new process whose
-//!   session was not raised.
-//!
-//! # Other terms
-//!
-//! - A *row* is one count in a frame. The *dirty log* lists the rows that this member has
-//!   published, and each link sends from its own position in it.
-//! - A *digest* is a hash of some counts. When a link comes up, each side sends a *digest list*,
-//!   and fetches the counts that differ by a *repair*. The link is then *caught up*.
-//! - A member *forwards* if it sends its rows through a few random peers, and not to every peer.
-//! - The *peer set* has the addresses from configuration or discovery, whose links are
-//!   *configured*. An *alias* is an unused link to a second address of a member.
 
 pub(crate) mod acks;
 pub(crate) mod address;
@@ -65,7 +36,7 @@ pub(crate) enum LinkEvent {
     /// The link is gone, and its id is free.
     Removed,
     /// A new member or session was verified on the link, by echoing this member's nonce. `old` is
-    /// the origin (node id and incarnation) that was there before.
+    /// the origin that was there before.
     Proven {
         old: Option<Origin>,
         /// The origin that is there now. It equals `old` if only the session is new.
@@ -112,8 +83,7 @@ pub(crate) struct Membership {
     cluster: u32,
     /// The keys that sign frames, if any.
     keys: Option<KeyRing>,
-    /// This member's configured number, which selects its fixed share of a limit under
-    /// `pace=strict`. It is announced so that peers can warn about a duplicate. spec: pace-6
+    /// It is announced so that peers can warn about a duplicate. spec: pace-6
     ordinal: Option<u32>,
     /// The fingerprint of the secret that counter keys are hashed with; 0 when unknown. A peer with
     /// another secret hashes the same client to another key, so its counts are of no use.
@@ -181,8 +151,8 @@ impl Membership {
         self.links.pass_turn(link_id, goes_on);
     }
 
-    /// Records whether a peer marks its frames as *sparse*, which says that it forwards and
-    /// therefore sends infrequent keepalives. Returns whether that changed. spec: dis-9
+    /// Records whether a peer marks its frames as [sparse](gabion_wire::FLAG_SPARSE). Returns
+    /// whether that changed. spec: dis-9
     pub(crate) fn heard_sparse(&mut self, link_id: usize, sparse: bool) -> bool {
         let Some(link) = self.links.get_mut(link_id) else {
             return false;
@@ -202,8 +172,7 @@ impl Membership {
         self.links.primary().count()
     }
 
-    /// Recounts the peers that are up, and the members that share an error budget (the hits that
-    /// may be admitted before peers must be told).
+    /// Recounts the peers that are up, and the members that share an error budget.
     ///
     /// The members are this one, and each peer that is configured or up. A configured peer counts
     /// even while it is down, since it may still be admitting requests.

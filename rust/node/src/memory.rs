@@ -1,19 +1,11 @@
 //! Derives the node's capacities from one cell budget, and computes the most memory that they
 //! allow.
 //!
-//! The operator sets one size, and every table of the node is capped by a number that follows from
-//! it. The node's caller uses `set_cell_budget` when it builds the node's settings. The constants
-//! below are estimates of the bytes per entry of each table, which `memory_bound` multiplies by the
-//! caps.
-//!
 //! The default budget, which the driver chooses, is one cell per 40 bytes of the table that decides
 //! requests, and at least 4,096. It is one per 16 bytes if any rule is a token bucket or has more
 //! than two live buckets. A budget allows an average of four remote origins per cell, and one known
 //! origin per 32 cells, from 4,096 to 60,000. All other capacities derive from the budget and the
 //! rules. `gabion_driver::memory_bound` computes the total for a member.
-//!
-//! A cell holds the counts of one limiter, epoch and key, an epoch group holds the cells of one
-//! limiter and epoch, and a *chunk* holds two remote origins' counts of a cell.
 // defines: rep-14
 
 use crate::limits::{FUTURE_EPOCHS_MAX, GRACE_EPOCHS, MAX_TOMBSTONES, Tunables};
@@ -42,7 +34,7 @@ const FIXED_BYTES: u64 = 12 << 20;
 
 impl Tunables {
     /// Sets `max_cells` and every capacity that follows from it. `live_epochs` has one item for
-    /// each limiter: the number of its epochs (time buckets) that count towards its limit.
+    /// each limiter: the number of its epochs that count towards its limit.
     pub fn set_cell_budget(&mut self, cells: u32, live_epochs: impl IntoIterator<Item = u32>) {
         let defaults = Tunables::default();
         // Besides its live epochs, a limiter accepts some that have just ended or are about to
@@ -60,8 +52,7 @@ impl Tunables {
         self.max_origins = u16::try_from((cells / 32).min(ORIGINS_MAX))
             .unwrap_or(u16::MAX)
             .max(defaults.max_origins);
-        // The dirty log lists the published counts that links have yet to send, and urgent rows
-        // wait for the next send round. Both shrink with a small budget, the log to 65,536.
+        // The dirty log and the queue of urgent rows shrink with a small budget, the log to 65,536.
         self.dirty_log_entries = defaults.dirty_log_entries.min(cells.max(1 << 16));
         self.urgent_rows = defaults.urgent_rows.min(cells as usize);
     }
@@ -80,10 +71,8 @@ impl Tunables {
     /// The most reset generations, key resets and retirements, each: one per 128 cells, and at
     /// least 4,096. Flags have a fixed limit of 1,024 instead. spec: ord-15
     ///
-    /// These are *registers*, the replicated values that are not counts. A generation restarts a
-    /// limiter, and a retirement merges the counts of a departed origin. The limits include the
-    /// generations and flags that a member only passes on. Further names are rejected, logged and
-    /// counted (`refused_registers`), and existing ones keep working.
+    /// The limits include the generations and flags that a member only passes on. Further names are
+    /// rejected, logged and counted (`refused_registers`), and existing ones keep working.
     // defines: ord-6
     pub(crate) fn max_registers(&self) -> usize {
         MAX_TOMBSTONES.max(self.max_cells as usize / 128)

@@ -1,25 +1,7 @@
 //! The node, which owns the components and routes inputs and outputs between them.
 //!
-//! A node is one member's part in replicating counts across the cluster. It does no I/O and decides
-//! no requests. Its caller, the driver, passes it datagrams, local counts and the time through
-//! `handle`. The driver then sends the frames from `poll_transmit`, and applies what `poll_effect`
-//! returns, such as the peers' new total for a key.
-//!
-//! Membership, replication, repair and forwarding each keep their own state, including per-link
-//! state, and learn of changes to links through [`LinkEvent`]. None of them refers to the node.
-//!
-//! The methods of [`Node`] are grouped by job:
-//!
-//! - `receive`, `transmit` and `timers` are the event loop.
-//! - `counts` merges and reads counts, `publication` steers when local counts are sent, and `saved`
-//!   exports and restores them.
-//! - `commands` and `bans` replicate resets, flags and bans.
-//! - `reload`, `retention` and `retirement` deal with limiters and members that come and go.
-//! - `channels`, `parcels` and `detours` carry messages between two members.
-//! - `allowlist` says whose frames are taken without a gossip key.
-//! - `status` and `exports` report on the node.
-//!
-//! The *bound* is the node's estimate of how many hits the cluster may admit beyond a limit.
+//! Membership, replication, repair and forwarding each keep their own state, and learn of changes
+//! to links through [`LinkEvent`]. None of them refers to the node.
 
 mod allowlist;
 mod bans;
@@ -67,10 +49,9 @@ pub struct Node {
     cx: Context,
     /// The links, with their handshakes, acks and failure detection.
     membership: Membership,
-    /// Decides when local counts are sent, and resends lost ones. Also transfers *snapshots*, the
-    /// bulk copies of counts for a member that starts.
+    /// Decides when local counts are sent, and resends lost ones. Also transfers snapshots.
     replication: Replication,
-    /// Compares hashes of counts (*digests*) with peers, and fetches the counts that differ.
+    /// Compares digests with peers, and fetches the counts that differ.
     repair: Repairer,
     /// Optionally spreads counts through a few random peers, instead of sending them to all.
     forwarding: Forwarding,
@@ -84,7 +65,7 @@ pub struct Node {
     channels: Channels,
     /// Single messages to and from peers, which are not resent.
     parcels: parcels::Queues,
-    /// Aligns *cluster time* with the peers, so that their windows begin together.
+    /// Aligns cluster time with the peers, so that their windows begin together.
     clock: Clock,
     /// Decides when the counts of departed origins can be merged.
     compactor: Compactor,
@@ -115,8 +96,7 @@ pub struct Node {
     /// Tells peers that the limiters have changed. It is 0 at first, and then counts from 1 to 255
     /// and round again. spec: link-20
     revision: u8,
-    /// The hashes of this member's lookups (the operator's lists of keys), which are sent with its
-    /// status.
+    /// The hashes of this member's lookups, which are sent with its status.
     lookups: Vec<gabion_wire::LookupDigest>,
 }
 

@@ -1,13 +1,5 @@
-//! Holds what the node has to tell its caller until that is polled: events, throttled warnings,
-//! changed totals, and keys whose rows in the table need attention.
-//!
-//! The node does no I/O, so its components leave their outputs (*effects*) here. The reader is the
-//! pump, which moves counts between the node and the table, the counters that decide requests.
-//! Every queue is bounded or holds a key only once, since the pump may fall behind.
-//!
-//! A *total* is the sum of the other members' counts in one cell, the store's record for a limiter,
-//! epoch and key. Totals are queued by cell id and read when polled, so repeated increases yield
-//! one effect.
+//! Holds the node's effects until its caller polls them. Every queue is bounded or holds a key only
+//! once, since the pump may fall behind.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -31,7 +23,8 @@ const RETURNED_MAX: usize = 1 << 14;
 pub(crate) struct Outbox {
     /// Events and warnings, in order.
     effects: VecDeque<Effect>,
-    /// Cells whose new total waits to be polled.
+    /// Cells whose new total waits to be polled. It is read only then, so repeated increases yield
+    /// one effect.
     totals: VecDeque<u32>,
     /// The store's capacity, which bounds `totals`.
     max_cells: usize,

@@ -1,14 +1,11 @@
 //! Maps the limiters' indexes from before a reload to those after it.
-//!
-//! A limiter's index is its position in the configuration, so it changes when a rule is added or
-//! removed before it. Every component that stores indexes passes them through a [`Renumbering`],
-//! which also drops the entries of limiters that are gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_rule::RuleIdx;
 
-/// The new index of each limiter, by its old one.
+/// The new index of each limiter, by its old one. Every component that stores indexes passes them
+/// through it, which also drops the entries of limiters that are gone.
 #[derive(Clone, Debug, Default)]
 pub struct Renumbering(pub(crate) Vec<Option<RuleIdx>>);
 

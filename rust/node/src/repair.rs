@@ -1,26 +1,14 @@
-//! Digest repair: finds and fetches the rows that ordinary replication has missed.
+//! Digest repair: finds and fetches the rows that ordinary replication has missed, through a
+//! partition, a full store, or the death of their origin. spec: rep-7, rep-8
 //!
-//! Rows can be missed through a partition, a full store, or the death of their origin (the run of a
-//! member that counted them). Repair takes three steps:
-//!
-//! 1. Members announce digests: the row count and hash of one origin's counts in one epoch group,
-//!    the part of the store for one limiter and epoch (`digest`). With forwarding, they announce
-//!    *whole* digests, which cover all origins (`entropy`).
-//! 2. A member whose own digest differs queues a *repair* (`queue`). It splits the keys into
-//!    partitions of about 64 rows, and sends the peer its sum of row hashes for each partition.
-//! 3. The peer queues that request as a *job*, and replies with the rows of the partitions whose
-//!    sums differ. They travel as ordinary rows, within a rate limit per link, the state for one
-//!    peer (`session`).
-//!
-//! If one row of 10,000 is missing, the request thus has 256 sums and the reply about 40 rows.
-//! spec: rep-7, rep-8
-//!
-//! # Retries
+//! A member whose digest differs from a peer's splits the keys into partitions of about 64 rows,
+//! and sends its sum of row hashes for each. The peer queues that request as a *job*, and replies
+//! with the rows of the partitions that differ, within a rate limit per link. If one row of 10,000
+//! is missing, the request has 256 sums and the reply about 40 rows.
 //!
 //! A repair ends when the digest matches, or when the peer has none of the rows and replies "not
 //! kept". Some differences last, as when a store is full, so the retries depend on the outcome.
-//! They start over whenever the peer reconnects. A peer's *nonce* is the random number of its
-//! handshake, and a new one means that the peer may have lost what it was sent.
+//! They start over whenever the peer reconnects.
 //!
 //! | Outcome | Retry |
 //! |---|---|
@@ -86,14 +74,13 @@ impl Repairer {
                 });
         cx.stats.repairs_started += started;
         if started > 0 {
-            // `due` caches when each link next has something to send, which has now changed.
+            // The links of the new repairs have requests to send.
             cx.due.invalidate();
         }
         due
     }
 
-    /// How many repairs may run. None run during a snapshot, the bulk copy that a joining member
-    /// gets, since it delivers the same rows.
+    /// How many repairs may run. None run during a snapshot, since it delivers the same rows.
     fn active_repairs_max(replication: &Replication, cx: &Context) -> usize {
         if replication.is_catching_up() {
             0

@@ -1,20 +1,7 @@
 //! Replication: publishes this member's counts, and streams them to each peer.
 //!
-//! A row is this member's count for one key and epoch. To *publish* a row is to release its current
-//! value for sending. Rows carry absolute counts, so a repeated or late row does no harm.
-//! `Replication` holds the state, and the submodules add its methods:
-//!
-//! - `emit` decides when a changed count is published, and `deferred` holds some back under load.
-//! - In the full mesh, where each member sends to every peer, published rows go into one dirty log
-//!   (`log`), which each link reads with its own cursor (`stream`, `send`). With forwarding, where
-//!   rows travel through a few random peers, they go to `forwarding` instead.
-//! - A joining member catches up from a snapshot of a peer's counts, and a leaving member hands its
-//!   counts over in the same way (`catch_up`, `transfer`, `snapshot`).
-//!
-//! Whatever still gets lost is found by the digests of `repair`.
-//!
-//! The *reported bound* is this member's estimate of how many hits the cluster may admit beyond a
-//! limit.
+//! Rows carry absolute counts, so a repeated or late row does no harm. Whatever gets lost is found
+//! by the digests of `repair`.
 
 pub(crate) mod catch_up;
 pub(crate) mod deferred;
@@ -60,9 +47,8 @@ impl Replication {
     /// A link that reconnects to the same process resumes at its oldest unacknowledged log entry,
     /// so healing a partition costs only the rows that changed. A new process is sent the entire
     /// log if that has at most 4,096 entries, and otherwise catches up by snapshot or by digests.
-    /// The list of digests (hashes of counts, from which the peer finds missing rows) follows once
-    /// everything published before the link came up is acknowledged. However far a link is behind,
-    /// building one frame scans at most 16,384 entries.
+    /// The list of digests follows once everything published before the link came up is
+    /// acknowledged. However far a link is behind, building one frame scans at most 16,384 entries.
     // defines: rep-12
     pub(crate) fn on_link_event(
         &mut self,
@@ -86,8 +72,7 @@ impl Replication {
                 stream.cursor = stream.resume.take().unwrap_or(self.log.start());
                 // The list of digests waits until the log is acknowledged up to here.
                 stream.up_at = self.log.head();
-                // Registers (replicated settings, such as resets and flags) and the list of denied
-                // keys are sent again from the start.
+                // Registers and the list of denied keys are sent again from the start.
                 stream.register_cursor = 0;
                 stream.denial_cursor = 0;
                 // The peer's latest status message may already ask for a snapshot; 0 means none.

@@ -1,26 +1,15 @@
 //! Computes what resetting a key forgives, and what still counts afterwards. spec: ord-12 to ord-14
 //!
-//! Replicated counts merge by maximum, so a peer would restore any count that a reset lowered. An
-//! operator's reset of a key therefore leaves the counts alone and replicates a [`KeyReset`], a
-//! tombstone that says how much of one epoch's count is *forgiven*. Each member subtracts that
-//! amount.
+//! Replicated counts merge by maximum, so a reset leaves them alone and replicates a [`KeyReset`],
+//! whose forgiven amount each member subtracts. In a token bucket's [`Interval`], it applies to
+//! each kind of [`Record`]:
 //!
-//! For a window, an epoch is one period of counting. If a key has 70 hits when it is reset, 70 are
-//! forgiven. After 5 more hits the replicated count is 75, of which 5 count against the limit.
-//!
-//! A token bucket is replayed from its history, which is stored in short periods called
-//! [`Interval`]s. Each interval has an epoch number of its own and holds one of two kinds of
-//! [`Record`]:
-//!
-//! - Hits: how many one member admitted in the interval, and when the first arrived. A reset drops
-//!   the earliest, up to the forgiven amount. With 4 forgiven, records of 3 and 5 hits become one
-//!   of 4.
-//! - A checkpoint: the bucket's debt (tokens spent and not refilled), which stands in for older
-//!   hits. It counts only if it exceeds the forgiven amount. Otherwise it may predate the reset.
+//! - Hits: a reset drops the earliest, up to the forgiven amount. With 4 forgiven, records of 3 and
+//!   5 hits become one of 4.
+//! - A checkpoint counts only if it exceeds the forgiven amount. Otherwise it may predate the
+//!   reset.
 //!
 //! Intervals that ended before the reset are ignored altogether, so they need no tombstone.
-//!
-//! A tombstone names its limiter by the *wire name*, an id that all members share.
 
 use gabion_rule::{Key, RuleIdx};
 use gabion_wire::KeyReset;

@@ -1,16 +1,8 @@
 //! Encodes and decodes the three meanings of a retirement tombstone. spec: wire-92
 //!
-//! A retirement is a replicated record that originally named one departed origin (one run of a
-//! member), whose counts are then *compacted*: merged with those of other departed origins, to save
-//! memory. It can also name a range of incarnations (the numbers of runs) to compact, or a removed
-//! limiter whose counts must be kept.
-//!
-//! The record's wire format is fixed: an origin (node id and incarnation), the time of the
-//! retirement (`at_ms`) and an expiry. The two later meanings are therefore packed into those
-//! fields, under a reserved node id. Their `at_ms` lies beyond every epoch, so that earlier
-//! releases store and forward them without applying them.
-//!
-//! `of_range` and `of_limiter` encode, and `Subject::of` decodes.
+//! The wire format of a retirement names one origin. A range of incarnations and a retained limiter
+//! are packed into the same fields, under a reserved node id. Their `at_ms` lies beyond every
+//! epoch, so that earlier releases store and forward them without applying them.
 
 use std::ops::Range;
 
@@ -46,8 +38,8 @@ pub(crate) struct RetainedLimiter {
 pub(crate) enum Subject {
     /// One origin, in some epochs. spec: rep-19
     Origin,
-    /// All origins with these incarnations, permanently. Only *dated* incarnations, which sort by
-    /// the time at which the run began, are retired by range. spec: rep-24
+    /// All origins with these incarnations, permanently. Only dated incarnations are retired by
+    /// range. spec: rep-24
     Range(Range<u64>),
     /// A removed limiter, whose counts are kept in case it returns.
     Limiter(RetainedLimiter),

@@ -1,9 +1,5 @@
-//! Tracks pauses of the driver that calls the node, so that the reported bound can allow for them.
-//! spec: bnd-4
-//!
-//! If its thread is held up, requests are still admitted but peers do not hear of them. The
-//! *bound*, the estimate of how many hits the cluster may admit beyond a limit, must then be wider.
-//! The node calls `observe` whenever it is given the time, and the bound reads `stalled_ns`.
+//! Tracks pauses of the driver, during which requests are admitted but peers do not hear of them,
+//! so that the reported bound can allow for them. spec: bnd-4
 //!
 //! Memory is bounded by rounding up: a stall may be reported as longer or more recent than it was,
 //! but never as shorter or older.

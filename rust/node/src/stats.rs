@@ -1,11 +1,8 @@
 //! The node's counters and gauges, including one for every cause of a drop. Their names are stable.
-//!
-//! The node's components update the fields directly, and `NodeStats::named` lists them for metrics
-//! and status pages. A macro generates the struct and that list from one table, so that the two
-//! cannot differ.
 
 use gabion_wire::WireError;
 
+/// Generates the struct and its list of names from one table, so that the two cannot differ.
 macro_rules! node_stats {
     ($($(#[$doc:meta])* $name:ident,)*) => {
         /// Counters since start, and gauges where the description says "now". Field names are

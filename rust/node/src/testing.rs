@@ -1,7 +1,4 @@
 //! Fixtures for testing one component without a node.
-//!
-//! The unit tests of membership, replication, repair and forwarding need links that are up and a
-//! count to send. These functions build that state directly, without exchanging datagrams.
 
 use std::net::SocketAddr;
 

@@ -1,14 +1,7 @@
 //! Frame authentication: parses key files, and signs and verifies frames with HMAC-SHA256.
 //!
-//! Cluster members gossip in frames, one for each UDP datagram. If they share a key file, a
-//! signature keeps anyone else from forging counts. Frames are signed, not encrypted.
-//! `FrameWriter::finish` appends a *trailer* with the id of the key (1 byte) and the first 16 bytes
-//! of the HMAC, and the receiver calls `KeyRing::verify` before it parses any section.
-//!
-//! The HMAC also covers the intended `Receiver`. A first handshake frame, or *introduction*, cannot
-//! know its receiver yet, and is signed for `Receiver::UNKNOWN`.
-//!
-//! A *key* in this module is a signing secret, not a rate limit's key.
+//! A signature keeps anyone without the key file from forging counts. Frames are not encrypted. A
+//! signed frame ends in a *trailer*: the id of the key (1 byte) and the first 16 bytes of the HMAC.
 
 use std::fmt;
 

@@ -1,12 +1,7 @@
-//! The bodies of the sections that every release knows: their types, encoding and validation. Lists
-//! are exposed as iterators over the frame's bytes, so decoding does not allocate. A reader
-//! validates a whole list first, so those iterators cannot fail.
+//! The bodies of the sections that replicate counts: their types, encoding and validation.
 //!
-//! These sections replicate counts. A count belongs to a limiter, an epoch, a key and an
-//! [`Origin`]. Members send counts as [`Rows`] and confirm frames with an [`Ack`]. To repair losses
-//! they compare a [`Digest`], and ask for the differing part with a [`DigestRequest`].
-//!
-//! `SHORT` is the error for a body that is cut off. A writer checks the same bounds as its reader,
+//! Lists are iterators over the frame's bytes, so decoding does not allocate. A reader validates a
+//! whole list first, so the iterators cannot fail. A writer checks the same bounds as its reader,
 //! so that a member never sends what its peers would reject.
 
 use gabion_rule::Key;
@@ -431,14 +426,14 @@ fixed_iter!(
     }
 );
 fixed_iter!(
-    /// An iterator over reset generations, which rise when an operator resets a limiter.
+    /// An iterator over reset generations.
     GenerationIter,
     GenerationEntry,
     GenerationEntry::BYTES,
     GenerationEntry::read
 );
 fixed_iter!(
-    /// An iterator over the settings of flags, by which operators switch rules on and off.
+    /// An iterator over the settings of flags.
     FlagIter,
     FlagEntry,
     FlagEntry::BYTES,
@@ -456,8 +451,7 @@ pub(crate) fn read_heard<'a>(c: &mut Cursor<'a>) -> Result<Heard<'a>, WireError>
     Ok(Heard { silent, ids })
 }
 
-/// Reads a member's *ordinal*, the configured number that gives it a fixed share of each limit with
-/// `pace: strict`.
+/// Reads the body of an ordinal section.
 pub(crate) fn read_ordinal(c: &mut Cursor<'_>) -> Result<u32, WireError> {
     match c.varint_u32(WireError::BadSection)? {
         ordinal @ 0..=MAX_ORDINAL => Ok(ordinal),

@@ -1,8 +1,7 @@
-//! Decodes a received gossip frame (one UDP datagram) in place, after its signature was verified.
+//! Decodes a received frame in place.
 //!
-//! A frame is a header, a list of *sections*, and a trailer if it is signed. A section is a kind
-//! byte, a varint length and a body. `decode` validates the whole frame before it returns any of
-//! it, so a malformed frame is never half applied, and iterating over its sections cannot fail.
+//! The whole frame is validated before any of it is returned, so a malformed frame is never half
+//! applied, and iterating over its sections cannot fail.
 
 use crate::error::WireError;
 use crate::header::{Header, split_header};

@@ -1,10 +1,5 @@
-//! The hash functions behind digests, which members compare to find counts that gossip has lost.
-//!
-//! A row is a key with its count, and an origin is the run of a member that counted it. A digest is
-//! one hash over an origin's rows for one rule and time bucket. If two members' digests differ,
-//! they split the keys into *partitions*, compare a hash for each, and send only the rows of the
-//! partitions that differ. These functions are part of the wire format, and must be the same in
-//! every release.
+//! The hash functions behind [digests](crate::Digest). They are part of the wire format, and must
+//! be the same in every release.
 
 use std::hash::Hasher;
 

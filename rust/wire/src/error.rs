@@ -1,14 +1,10 @@
-//! Errors from decoding and writing frames, the UDP datagrams in which cluster members gossip.
-//!
-//! A `WireError` is about input from the network. The receiver drops the frame and counts the cause
-//! in a metric. The causes include checks that the caller makes, such as that of the source
-//! address, so that one array of counters covers every drop. A `WriteError` tells a sender to start
-//! another frame, or shows a bug in the sender.
+//! Errors from decoding and writing frames.
 
 use thiserror::Error;
 
 /// Why a received frame was dropped. None of its sections is applied, and the drop is counted under
-/// [`WireError::name`].
+/// [`WireError::name`]. The causes include checks that the caller makes, such as that of the source
+/// address, so that one array of counters covers every drop.
 // defines: wire-61
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Error)]
 #[repr(u8)]
@@ -31,7 +27,7 @@ pub enum WireError {
     /// The source address is not a known peer.
     #[error("frame comes from an address that is not a peer; check discovery")]
     UnknownSource,
-    /// The frame carries this member's own node id and incarnation (the number of its current run).
+    /// The frame carries this member's own node id and incarnation.
     #[error("frame was sent by this member itself; remove its own address from the peer list")]
     OwnNode,
     /// This member requires signatures and the frame has none.
@@ -49,9 +45,9 @@ pub enum WireError {
     /// A handshake frame carries a known section other than a hello.
     #[error("handshake frame contains sections other than a hello")]
     NotIntroduced,
-    /// The frame is of another session than the *replay window*, the record of sequence numbers
-    /// that were received. In practice `gabion-node` tests the session before it consults the
-    /// window, and counts such frames under its own counter `drop_unproven` instead.
+    /// The frame is of another session than the [`crate::ReplayWindow`]. In practice `gabion-node`
+    /// tests the session before it consults the window, and counts such frames under its own
+    /// counter `drop_unproven` instead.
     #[error("frame belongs to an unverified session; the next handshake resolves this")]
     OtherSession,
     /// This sequence number was already accepted.

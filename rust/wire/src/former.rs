@@ -1,13 +1,9 @@
 //! The section of keys that have left a lookup. spec: wire-101
 //!
-//! A *lookup* is a list that maps keys to values, such as API keys to customers. The counter table
-//! stores only hashes, so a usage export could not name a customer who has since been removed from
-//! the list. Members therefore replicate each such departure, with the key and its last value
-//! encrypted, for as long as its usage can be exported.
-//!
-//! Release 0.4 relies on departures. Later releases instead replicate each customer's name when
-//! they count the customer (see `names`), and also read and write departures for the members of
-//! that release.
+//! The counter table stores only hashes, so a usage export could not name a customer who has left
+//! the list. Each departure is therefore replicated for as long as its usage can be exported.
+//! Release 0.4 relies on departures. Later releases replicate names instead (see `names`), and also
+//! read and write departures for the members of that release.
 
 use gabion_rule::Key;
 

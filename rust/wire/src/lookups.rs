@@ -1,8 +1,6 @@
 //! The section with the digests of a member's lookups. It travels with the status. spec: wire-98
 //!
-//! A *lookup* is a list that maps keys to values, such as API keys to tiers, and each member loads
-//! it from its source by itself. The digests show whether peers have the same entries. An entry of
-//! the section is 4 bytes of the lookup's name and 8 of its digest.
+//! Each member loads its lists by itself, and the digests show whether peers have the same entries.
 
 use crate::error::{WireError, WriteError};
 use crate::section::SectionKind;

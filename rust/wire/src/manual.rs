@@ -1,12 +1,10 @@
 //! The sections of manual bans and exemptions, which an operator gives through the admin API.
 //! spec: wire-97, wire-102
 //!
-//! An entry has a kind (ban or exemption) and a topic: a key, a client network, or the reason for
-//! either. It carries its whole state, and the later *term* (start and length) wins, so entries may
-//! be repeated or reordered. It is encoded as a tag byte for topic and kind, the key (12 bytes),
-//! the *scope* (8), which is a hash that names the rule's counters, varints for the term and for
-//! how long the entry is kept, and a text with its length. That text, `sealed`, is the encrypted
-//! key or reason, or a network in the clear.
+//! An entry carries its whole state, and the later term wins, so entries may be repeated or
+//! reordered. It is encoded as a tag byte for topic and kind, the key (12 bytes), the scope (8),
+//! varints for the term and for how long the entry is kept, and a text with its length. That text
+//! is the encrypted key or reason, or a network in the clear.
 
 use gabion_rule::denied::{Dated, SEALED_BYTES_MAX, Scope};
 use gabion_rule::manual::{Kind, Manual, Topic};

@@ -1,9 +1,8 @@
 //! The section of customers' names. spec: wire-103
 //!
-//! Counters are stored under hashes, and a customer can leave the lookup that lists it before its
-//! usage is exported. Members therefore replicate a *name* (the lookup, the key, its value and a
-//! time) for each customer that they count. The names in a section are *sealed*, that is encrypted
-//! together, so this crate passes the body through without parsing it.
+//! Counters are stored under hashes, and a customer can leave its lookup before its usage is
+//! exported, so members replicate the name of each customer that they count. The names in a section
+//! are encrypted together, so this crate passes the body through without parsing it.
 
 use crate::error::WriteError;
 use crate::section::SectionKind;

@@ -1,16 +1,12 @@
 //! The parcels section, which carries self-contained messages: those about leases, surveys of the
 //! busiest keys, and frames that go through a relay. spec: wire-96
 //!
-//! A *lease* names what one request in flight holds in gabiond. The caller may send its *release*
-//! to any member, which passes it to the member that has the lease. A member that stops *offers*
-//! its leases to a peer, and *entrusts* a peer with the releases that it has not delivered.
-//!
 //! The gossip layer neither orders parcels nor sends them again. A sender that needs an answer
 //! repeats its parcel, so a parcel depends on no connection state and survives a restart of either
 //! side's gossip.
 //!
 //! Every parcel starts with a tag byte and 8 bytes of id. The id is the lease, or else a survey's
-//! token, an envelope's node id or the id of a cost. An *envelope* wraps a frame for a relay.
+//! token, an envelope's node id or the id of a cost.
 
 use gabion_rule::Key;
 use gabion_rule::in_flight::{Part, Report, Transfer};
@@ -39,7 +35,8 @@ const BAD: WireError = WireError::BadSection;
 /// the entry before it.
 const PLAN_NAME: u64 = 0;
 
-/// A caller's request to end a lease.
+/// A caller's request to end a *lease*, which names what one request in flight holds in gabiond.
+/// The caller may send it to any member, which passes it to the member that has the lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Release {
     /// The member that gave the lease out.

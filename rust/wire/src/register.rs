@@ -1,11 +1,9 @@
-//! The encoding of registers, the cluster-wide values that operators change and members gossip.
+//! The encoding of registers, the cluster-wide values that operators change: reset generations and
+//! flags.
 //!
-//! There are two kinds. A limiter is a rule's set of counters, and its reset generation rises each
-//! time that an operator resets it. A *flag* switches rules on for a percentage of keys.
-//!
-//! An entry carries an absolute value, and `gabion-node` keeps the highest, so a frame may be lost,
-//! duplicated or delayed without harm. Entries have a fixed size. `check` and `read` apply the same
-//! bounds, so that a member never sends what its peers would reject.
+//! An entry carries an absolute value and the highest wins, so a frame may be lost, duplicated or
+//! delayed without harm. `check` and `read` apply the same bounds, so that a member never sends
+//! what its peers would reject.
 
 use crate::error::{WireError, WriteError};
 use crate::limits::{MAX_FLAG_PERCENT, MAX_FLAG_VERSION};
@@ -14,7 +12,7 @@ use crate::varint::{Cursor, Sink};
 /// The percentage byte that stands for the flag's declared default.
 const AS_DECLARED: u8 = 0xff;
 
-/// The reset generation of one limiter.
+/// The reset generation of one limiter, which rises each time that an operator resets it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GenerationEntry {
     /// A hash of the limiter's domain and name, from `gabion_rule::limiter_name`.

@@ -119,8 +119,7 @@ pub enum Section<'a> {
     Rows(Rows<'a>),
     /// A step of the handshake.
     Hello(Hello),
-    /// One hash over the *rows* (keys with their counts) of a scope, by which the receiver finds
-    /// out that it has missed some.
+    /// One hash over the rows of a scope, by which the receiver finds out that it has missed some.
     Digest(Digest),
     /// A repair request: the sender's sums per key partition. The reply is the rows of the
     /// partitions that differ.
@@ -134,9 +133,9 @@ pub enum Section<'a> {
     Limits(LimitsIter<'a>),
     /// The sender is about to stop; its counts stay valid.
     Leave,
-    /// Reset generations of limiters, which rise each time that an operator resets one.
+    /// Reset generations of limiters.
     Generations(GenerationIter<'a>),
-    /// Settings of the flags that operators use to switch rules on and off.
+    /// Settings of flags.
     Flags(FlagIter<'a>),
     /// The sender's *ordinal*, the configured number that gives it a fixed share of each limit with
     /// `pace: strict`. Peers report two members with the same one. It is at most

@@ -5,15 +5,12 @@
 //! spread section lists its origins once and refers to them by index. With two-byte counts, a burst
 //! from one member costs 16 bytes per row, and a key that is hot everywhere 19 bytes per member.
 //!
-//! The body of a spread section is as follows, where a number is a size in bytes and `v` is a
-//! varint:
+//! In the body of a spread section, a number is a size in bytes and `v` is a varint:
 //!
 //! ```text
 //! limiter 8, epoch v, number of origins v, then for each: node 8, incarnation 8
 //! for each key: key 12, number of counts v, then for each: origin index v, count v
 //! ```
-//!
-//! A digest is a hash over rows, which members compare to find counts that gossip has lost.
 
 use gabion_rule::Key;
 

@@ -1,9 +1,7 @@
 //! The status section, in which a member reports its own state to each peer. spec: wire-90
 //!
-//! A status says whether the two members hash keys alike, how the sender's clock behaves, how far a
-//! transfer of all counts has come, and which features the sender has. Later releases added
-//! one-byte fields at the end. A field that is missing reads as 0, and unknown bytes are ignored,
-//! so members of any two releases can read each other's status.
+//! Fields of one byte are added at the end. A field that is missing reads as 0, and unknown bytes
+//! are ignored, so members of any two releases can read each other's status.
 
 use crate::error::{WireError, WriteError};
 use crate::section::SectionKind;
@@ -16,9 +14,8 @@ pub struct Status {
     /// Identifies the secret that counter keys are hashed with; 0 when unknown. Members with
     /// different secrets hash one client to different keys, and so cannot share its count.
     pub key_fingerprint: u32,
-    /// The host's wall clock minus the sender's *cluster clock*, the time that members keep in
-    /// step, in milliseconds. Cluster time moves towards the hosts if most of them report an
-    /// offset.
+    /// The host's wall clock minus the sender's cluster time, in milliseconds. Cluster time moves
+    /// towards the hosts if most of them report an offset.
     pub host_offset_ms: i64,
     /// How long the sender's clock has run undisturbed, milliseconds. Members compare this to tell
     /// whose clock is the older.
@@ -33,14 +30,14 @@ pub struct Status {
     pub snapshot_served: u32,
     /// The sender is handing its counts over, and will stop.
     pub leaving: bool,
-    /// The sender has rules with `pace: exact` or limits on requests in flight, and takes *grants*
-    /// sections, which carry the messages of those.
+    /// The sender has rules with `pace: exact` or limits on requests in flight, and takes grants
+    /// sections.
     pub exact: bool,
     /// What the sender does with leases. Without `exact`, it is sent as 0.
     pub lease_role: LeaseRole,
-    /// Changes when a reload changes the sender's *limiters* (its rules' sets of counters), so that
-    /// peers send their lists of limiters again; 0 until the first such reload. It is unrelated to
-    /// the protocol's revision. spec: link-20
+    /// Changes when a reload changes the sender's limiters, so that peers send their lists of
+    /// limiters again; 0 until the first such reload. It is unrelated to the protocol's revision.
+    /// spec: link-20
     pub revision: u8,
     /// The sender's software release: 0 for 0.2, 1 for 0.3, 2 for 0.4, 3 for 0.5, and 4 for later
     /// ones.

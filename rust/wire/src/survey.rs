@@ -1,12 +1,5 @@
-//! The messages by which a member asks its peers for their busiest keys. spec: wire-99
-//!
-//! Each member samples only its own requests. When an operator asks for the busiest keys of the
-//! cluster, the member runs a *survey*: it sends each peer a [`Question`], and adds up the answers.
-//! An *inquiry* is a survey about something else, such as the peers' health, with a body that this
-//! crate does not parse.
-//!
-//! An answer can exceed a frame, so it is split into numbered parts. The messages travel in the
-//! parcels section, each with the token that identifies its survey.
+//! The messages of a *survey*, in which a member asks its peers for their busiest keys, because
+//! each member samples only its own requests. They travel as parcels. spec: wire-99
 
 use gabion_rule::Key;
 
@@ -40,7 +33,7 @@ pub struct Question {
 pub struct BusyKey {
     /// The 64-bit name of its rule's counters.
     pub counters: u64,
-    /// The rule's reset generation, which rises each time that an operator resets the rule.
+    /// The rule's reset generation.
     pub generation: u32,
     /// The key.
     pub key: Key,
@@ -55,7 +48,7 @@ pub struct BusyKey {
     pub sealed: Vec<u8>,
 }
 
-/// A message of a survey.
+/// A message of a survey. An answer can exceed a frame, so it is split into numbered parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Surveying {
     /// Asks for the receiver's keys.

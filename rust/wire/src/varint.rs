@@ -1,12 +1,8 @@
-//! Byte-level primitives: a bounds-checked reader and writer for little-endian integers and varints
-//! (LEB128, shortest form only).
+//! A bounds-checked reader and writer for little-endian integers and varints (LEB128, shortest form
+//! only: 300, which is `0b10_0101100`, is `0xac 0x02`).
 //!
-//! A varint has seven bits in each byte, the lowest first, and the top bit of a byte says that
-//! another follows. So 300, which is `0b10_0101100`, is `0xac 0x02`.
-//!
-//! Every part of a gossip frame is read with a `Cursor` and written with a `Sink`. Frames come from
-//! the network, so no read panics. Most readers take the error to return for input that ends too
-//! early, because its name depends on the part of the frame.
+//! Frames come from the network, so no read panics. Most readers take the error to return for input
+//! that ends too early, because its name depends on the part of the frame.
 
 use gabion_rule::Key;
 use gabion_rule::denied::SEALED_BYTES_MAX;

@@ -1,16 +1,9 @@
-//! Encodes a gossip frame (one UDP datagram) into a caller's buffer, section by section, and signs
-//! it.
+//! Encodes a frame into a caller's buffer, section by section, and signs it. Out-of-range values,
+//! which a reader would reject, are refused.
 //!
-//! A sender adds sections until one does not fit, then calls `finish` and starts the next frame. A
-//! write that fails leaves the frame unchanged. Out-of-range values, which a reader would reject,
-//! are refused here.
-//!
-//! A section is a kind, a length and a body, and the length is a varint that is known only once the
-//! body is written. The writer therefore leaves two bytes, writes the body, and moves it up by one
-//! byte in the rarer case that the length needs two. Nothing counts as written until then, which is
-//! what makes a failure harmless. Control sections add their own methods in their own modules.
-//!
-//! Most sections replicate counts.
+//! A section's length is a varint that is known only once the body is written. The writer therefore
+//! leaves two bytes, writes the body, and moves it up by one byte in the rarer case that the length
+//! needs two. Nothing counts as written until then, which makes a failure harmless.
 
 use gabion_rule::Key;
 
@@ -201,8 +194,7 @@ impl<'b> FrameWriter<'b> {
         })
     }
 
-    /// Writes reset generations, which rise each time that an operator resets a rule. See
-    /// [`FrameWriter::ack`] for errors.
+    /// Writes reset generations. See [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
     pub fn generations(&mut self, generations: &[GenerationEntry]) -> Result<(), WriteError> {
         if generations.is_empty() {
@@ -217,8 +209,7 @@ impl<'b> FrameWriter<'b> {
         })
     }
 
-    /// Writes the settings of flags, by which operators switch rules on and off. See
-    /// [`FrameWriter::ack`] for errors.
+    /// Writes the settings of flags. See [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
     pub fn flags(&mut self, flags: &[FlagEntry]) -> Result<(), WriteError> {
         if flags.is_empty() {
@@ -233,8 +224,7 @@ impl<'b> FrameWriter<'b> {
         })
     }
 
-    /// Writes the sender's *ordinal*, the configured number that gives it a fixed share of each
-    /// limit with `pace: strict`. See [`FrameWriter::ack`] for errors.
+    /// Writes the sender's [ordinal](Section::Ordinal). See [`FrameWriter::ack`] for errors.
     #[allow(clippy::missing_errors_doc)]
     pub fn ordinal(&mut self, ordinal: u32) -> Result<(), WriteError> {
         if ordinal > MAX_ORDINAL {

@@ -1,15 +1,8 @@
 //! Tracks each member's host wall clock and clock age, as reported in its status.
 //!
-//! Members agree on a *cluster time* by following the median of each other's clocks (see `clock`).
-//! That alone neither keeps the time near real time, nor decides between two halves of a cluster
-//! that disagree. This module supplies both from the hosts' own clocks.
-//!
-//! A clock's *age* is the time for which it has run undisturbed. It restarts when the host's wall
-//! clock jumps by more than 1 s against its monotonic clock, after a step or a suspend. The ages
-//! break ties between distant cluster clocks. spec: time-6
-//!
-//! The hosts' clocks pull cluster time slowly back to real time ([`Hosts::decay_ns`]), or overrule
-//! it outright while the cluster is new ([`Hosts::overrule`]).
+//! The median of the members' clocks neither keeps cluster time near real time, nor decides between
+//! two halves of a cluster that disagree. The hosts' clocks do the first, and their ages the
+//! second. spec: time-6
 
 use std::collections::BTreeMap;
 
@@ -45,7 +38,8 @@ pub(super) struct Hosts {
     offset_ms: i64,
     /// This host's clock minus monotonic time at the last reading.
     base_ns: Option<i128>,
-    /// The monotonic time from which this clock's age is measured.
+    /// The monotonic time from which this clock's *age* is measured. It restarts when the host's
+    /// wall clock jumps by more than 1 s against its monotonic clock, after a step or a suspend.
     undisturbed_since_ns: u64,
     /// Whether this host's clock has ever jumped. This member then never overrules cluster time.
     has_jumped: bool,

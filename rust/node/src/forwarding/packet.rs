@@ -1,14 +1,7 @@
-//! Encodes the counts of many origins into *packets*, for forwarding. spec: dis-3
+//! Encodes the counts of many origins into packets, for forwarding. spec: dis-3
 //!
-//! In a large cluster, members can *forward*: each round, a member passes the counts that have
-//! risen to a few random peers, whichever origin counted them. A round thus sends the same updates
-//! to several peers. They are therefore encoded once, as ready-made `spread` sections that are
-//! copied unchanged into each peer's frame. A packet always fits a frame beside the header, an ack
-//! and the signature. It holds the counts as they were when it was built.
-//!
-//! A section covers one limiter and epoch. It lists its origins once, and then each key with a
-//! count per origin. A row from one member thus takes about 16 bytes, and a key that is hot on m
-//! members takes 12 + 19 m.
+//! A round sends the same updates to several peers, so they are encoded once and copied into each
+//! peer's frame. A packet holds the counts as they were when it was built.
 
 use gabion_wire::{MAX_FRAME_BYTES, Origin, SpreadRow, encode_spread};
 
@@ -31,8 +24,8 @@ const ORIGINS_MAX: usize = 64;
 const SECTIONS_MAX: usize = 32;
 
 impl Forwarding {
-    /// Encodes the rows that a peer has asked for because it lacks them (a *repair* reply), and
-    /// returns the packet numbers. Each cell's rows must be adjacent.
+    /// Encodes the rows of a repair reply, and returns the packet numbers. Each cell's rows must be
+    /// adjacent.
     pub(crate) fn packets_of(&mut self, rows: &[Update], cx: &mut Context) -> std::ops::Range<u64> {
         self.forget_old(cx.now.mono_ns);
         let from = self.end();
@@ -63,8 +56,7 @@ impl Forwarding {
         done
     }
 
-    /// Adds the current counts for `run`, the updates of one cell: a key's counts in one limiter
-    /// and epoch. `counts` is scratch space.
+    /// Adds the current counts for `run`, the updates of one cell. `counts` is scratch space.
     fn build_cell(
         builder: &mut Builder,
         run: &[Update],
@@ -74,8 +66,7 @@ impl Forwarding {
         let Update {
             group, cell: id, ..
         } = run[0];
-        // An *epoch group* holds the cells of one limiter and epoch. The cell's id may have been
-        // reused in another epoch group since the update was queued.
+        // The cell's id may have been reused in another epoch group since the update was queued.
         if cx.cells.group_of(id) != Some(group) {
             return;
         }

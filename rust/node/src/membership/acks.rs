@@ -1,16 +1,14 @@
 //! Sequence numbers, acks, round-trip estimation and loss detection on one link.
 //!
-//! A link exchanges datagrams (frames) with one peer, and has a `Tx` for those that it sends and an
-//! `Rx` for those that it receives. The scheme resembles QUIC's: every frame has a new number, and
-//! an ack has the largest number received and a bitmap of the 64 before it. `Tx` remembers what
-//! each frame carried, and hands that back when the frame is lost.
+//! The scheme resembles QUIC's: every frame has a new number, and an ack has the largest number
+//! received and a bitmap of the 64 before it.
 //!
 //! Only frames that request an ack make one due, so acks never trigger acks. The receiver sends the
 //! ack after 25 ms, after 3 ms on a gap, or after 32 such frames, and piggybacks it on any earlier
 //! frame. spec: link-7
 //!
 //! At most [`MAX_IN_FLIGHT`] (64) such frames await an ack. While that window is full, the link
-//! sends no further rows (counts) from the dirty log, the list of this member's published rows.
+//! sends no further rows from the dirty log.
 //!
 //! A frame is lost when a frame at least [`LOSS_GAP_FRAMES`] (3) numbers later is acknowledged
 //! first, or after the retransmission timeout of [`Tx::rto_ns`]. Frames themselves are not resent.
@@ -102,9 +100,9 @@ impl Tx {
 
     /// Whether a frame is in flight whose content is not resent if it is lost.
     ///
-    /// The link would instead send a new list of *digests* (hashes of counts), from which the peer
-    /// finds what it lacks. Such content is part of that list, rows that were relayed for another
-    /// member, or rows that the peer has asked for (repaired rows).
+    /// The link would instead send a new digest list, from which the peer finds what it lacks. Such
+    /// content is part of that list, rows that were relayed for another member, or rows that the
+    /// peer has asked for (repaired rows).
     pub(crate) fn relists(&self) -> bool {
         self.in_flight.iter().any(|sent| sent.carried.relist)
     }
@@ -113,8 +111,7 @@ impl Tx {
         self.in_flight.iter().any(|sent| sent.carried.status)
     }
 
-    /// Whether *registers* (replicated settings, such as resets and flags) from before the position
-    /// `up_to` of their log are in flight.
+    /// Whether registers from before the position `up_to` of their log are in flight.
     pub(crate) fn has_registers_in_flight(&self, up_to: u64) -> bool {
         let mut cursors = self
             .in_flight

@@ -1,10 +1,4 @@
 //! Normalises and hashes peer addresses.
-//!
-//! The same peer can appear as `10.0.0.1` in the peer set and as `::ffff:10.0.0.1` on a dual-stack
-//! socket, so addresses are normalised before they are compared.
-//!
-//! The hash is sent to other members, for example to name a peer that has never answered. All
-//! members and releases must compute the same value, so it is a fixed function without a seed.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -13,7 +7,8 @@ pub fn canonical(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(addr.ip().to_canonical(), addr.port())
 }
 
-/// Identifies a peer by address when its node id is unknown. FNV-1a; never 0. spec: link-12
+/// Identifies a peer by address when its node id is unknown. All members and releases must compute
+/// the same value, so it is FNV-1a without a seed. It is never 0. spec: link-12
 pub(crate) fn address_hash(addr: SocketAddr) -> u64 {
     let hash = match addr.ip() {
         IpAddr::V4(ip) => fnv1a(FNV_OFFSET_BASIS, &ip.octets()),

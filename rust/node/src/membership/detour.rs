@@ -1,15 +1,8 @@
 //! What one link knows of its *detour*: whether frames arrive only through a third member, the
 //! relay, in either direction. spec: link-21
 //!
-//! While the direct path seems broken, the node also sends a copy of each frame through a relay, in
-//! an envelope (see `node/detours.rs`). Only the receiver can tell that direct frames are missing,
-//! so each envelope says for how long its sender wants copies in return. A frame that is too large
-//! for one envelope travels in two halves, which are joined here.
-//!
-//! Keepalives are `idle_heartbeat_ns` apart, times the link's factor `slow`, which exceeds 1 only
-//! in a large cluster that forwards.
-//!
-//! A member sends copies in three cases:
+//! Only the receiver can tell that direct frames are missing, so each envelope says for how long
+//! its sender wants copies in return. A member sends copies in three cases:
 //!
 //! - The peer is overdue: a message on the channel has had no ack for 30 ms and one retransmission,
 //!   no frame has come for 1.5 keepalive intervals, or a hello is being repeated. Each such copy

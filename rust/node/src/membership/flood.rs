@@ -1,15 +1,12 @@
 //! Rate-limits frames from unverified sessions, and replies to unknown senders.
 //!
 //! Checking a signature and parsing a frame cost CPU, so the limits apply as soon as the header is
-//! read. A session is *verified* once its sender has echoed a nonce, which it does in a handshake
-//! frame (an *introduction*). Each source may send 200 introductions or other unverified frames per
-//! second. Sources are hashed by address into [`STRANGER_SOURCES`] (256) budgets, so a flood can
-//! delay the handshake of a peer whose budget it shares. Sources outside the peer set (unlisted)
-//! also share one further budget of 2,000 per second, which caps their total. The excess is dropped
-//! and counted (`refused_strangers`).
-//!
-//! Verified sessions are exempt, because spoofing one requires its incarnation, a 64-bit number
-//! that identifies that run of the member.
+//! read. Each source may send 200 introductions or other unverified frames per second. Sources are
+//! hashed by address into [`STRANGER_SOURCES`] (256) budgets, so a flood can delay the handshake of
+//! a peer whose budget it shares. Sources outside the peer set (unlisted) also share one further
+//! budget of 2,000 per second, which caps their total. The excess is dropped and counted
+//! (`refused_strangers`). Verified sessions are exempt, because spoofing one requires its 64-bit
+//! incarnation.
 //!
 //! Replies to unlisted sources have a separate budget, so that forged source addresses cannot make
 //! this member flood a third party.
@@ -54,8 +51,7 @@ impl Budget {
 pub(crate) struct Flood {
     /// Indexed by address hash; sources that collide share a budget.
     sources: Vec<Budget>,
-    /// Shared by all sources outside the peer set, which is the list of configured or discovered
-    /// addresses.
+    /// Shared by all sources outside the peer set.
     unlisted: Budget,
     replies_per_s: u64,
     /// Tokens for replies to unlisted sources, and when they were last refilled.

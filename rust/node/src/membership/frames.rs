@@ -1,10 +1,5 @@
 //! The outer layer of frames: checks those that arrive, and writes headers, hellos and acks.
 //!
-//! A frame is one datagram between two members, and a link is the state for one peer address. A
-//! *hello* carries a nonce, and a peer's session is *verified* (`proven` in the code) once it has
-//! echoed this member's nonce. The receive path calls `open` and then `accept`. The send path calls
-//! `write_hello`, or `begin_frame` before it writes a frame's content.
-//!
 //! A frame is either an *introduction*, which has only a hello and is outside the link's sequence,
 //! or a *sequenced* frame of a verified session. A verified session's frames are recognised by
 //! (node, incarnation, session) from any accepted source, and replies go to the link's address. If
@@ -33,9 +28,8 @@ use crate::membership::Membership;
 
 impl Membership {
     /// Makes the frame a keepalive if one is due, or nearly due and the frame is sent anyway. A
-    /// member that `forwards` spreads its counts through random peers, for use in large clusters.
-    /// It sends keepalives `link.slow` times less often, which bounds their total rate.
-    /// spec: link-11
+    /// member that `forwards` sends keepalives `link.slow` times less often, which bounds their
+    /// total rate. spec: link-11
     pub(crate) fn plan_keepalive(
         &mut self,
         link_id: usize,
@@ -216,7 +210,7 @@ impl Membership {
         let hello = Hello {
             nonce: link.handshake.my_nonce,
             echo: link.handshake.peer_nonce,
-            // Asks the peer for hashes of all its counts, to find those that this member lacks.
+            // Asks the peer for all its digests, to find the counts that this member lacks.
             wants_digests: std::mem::take(&mut link.handshake.ask_digests),
         };
         w.hello(&hello).ok()?;

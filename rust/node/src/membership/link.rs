@@ -1,11 +1,7 @@
 //! The state of one link: the peer at an address, its handshake, acks, status and liveness.
 //!
-//! A link is the state for one peer address, and every configured address has one. The link
-//! outlives the processes that answer there: its [`Peer`] is the session that was last verified at
-//! the address. Replication and repair keep their own state for each link, under the link's id.
-//!
-//! A link's health has several levels. It is *up* while a verified peer is heard, *confirmed* once
-//! that peer has acknowledged a frame, and *caught up* once neither side lacks earlier counts.
+//! Every configured address has a link. The link outlives the processes that answer there: its
+//! [`Peer`] is the session that was last verified at the address.
 // defines: link-1
 
 use std::net::SocketAddr;
@@ -175,8 +171,7 @@ pub(crate) struct Link {
     /// Whether whole frames must be copied through a third member, because the direct path fails.
     /// `relaying`, in contrast, is about passing on the counts of others.
     pub(crate) detour: Detour,
-    /// The peer announces that its keepalives are infrequent, because it *forwards*: it sends its
-    /// counts to a few random peers, which pass them on. spec: dis-9
+    /// The peer announces that its keepalives are infrequent, because it forwards. spec: dis-9
     pub(super) sparse: bool,
     pub(super) addr: SocketAddr,
     /// Whether the address is in the peer set, rather than learnt from a hello.
@@ -194,7 +189,7 @@ pub(crate) struct Link {
     pub(super) reached_ns: u64,
     /// This member has sent its leave message and sends nothing more.
     pub(super) left: bool,
-    /// Another link leads to the same member, so this one is unused.
+    /// Another link leads to the same member, so this link is an unused *alias*.
     pub(super) alias_of: Option<usize>,
     /// When the last valid frame arrived.
     pub(super) last_in_ns: u64,
@@ -212,8 +207,7 @@ pub(crate) struct Link {
     pub(super) differences: Differences,
     /// For each of this member's limiters, whether the peer enforces it too.
     pub(super) enforces: Vec<bool>,
-    /// The peer's configured number among the members, which selects its share of a limit under
-    /// strict pacing. It is kept to warn about duplicates.
+    /// The peer's ordinal, which is kept to warn about duplicates.
     pub(super) ordinal: Option<u32>,
     pub(super) presence: Presence,
 }

@@ -1,13 +1,7 @@
 //! The table of links, with lookups by index, by address and by verified session.
 //!
-//! A link is the state for one peer address, and its index is its *link id*. A received frame is
-//! matched by the session in its header first, and by its source address only if that session has
-//! not completed a handshake. A peer is therefore still recognised when NAT changes its source
-//! address. If two addresses lead to one member, the second link is an unused *alias*.
-//!
-//! The table also rotates which link sends next, and tracks the highest sequence number used on any
-//! link. A new link starts above that number, so that a peer which remembers an earlier link does
-//! not take the new frames for replays. spec: link-3
+//! A frame is matched by its session first, so a peer is still recognised when NAT changes its
+//! source address.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,10 +16,10 @@ pub(crate) struct Links {
     /// Indexed by link id. The ids of removed links are reused.
     entries: Vec<Option<Link>>,
     by_address: BTreeMap<SocketAddr, usize>,
-    /// The link of each verified session. An origin is one run of a member, and the number counts
-    /// the starts of gossip within that run.
+    /// The link of each verified session.
     by_session: BTreeMap<(Origin, u32), usize>,
-    /// The largest sequence number used on any link.
+    /// The largest sequence number used on any link. A new link starts above it, so that a peer
+    /// which remembers an earlier link does not take the new frames for replays. spec: link-3
     used_seq: u64,
     /// The id of the link that gets the first chance to send the next frame.
     turn: usize,
@@ -62,7 +56,7 @@ impl Links {
         self.entries.iter().filter_map(Option::as_ref)
     }
 
-    /// One link per member: all but the unused second addresses (aliases).
+    /// One link per member: all but aliases.
     pub(crate) fn primary(&self) -> impl Iterator<Item = &Link> {
         self.iter().filter(|link| !link.is_alias())
     }

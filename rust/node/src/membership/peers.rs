@@ -1,21 +1,10 @@
 //! The life cycle of links: changes to the peer set, handshakes, and peers going up and down.
-//!
-//! A process is named by its node id, its incarnation (one run of the member) and its *session*,
-//! which rises when gossip restarts within that run. Each change of a link is queued as a
-//! `LinkEvent`, for the node's other components.
-//!
-//! In the handshake, each side sends a hello with a nonce. spec: link-2, link-3
+//! spec: link-2, link-3
 //!
 //! Data from an unverified session is ignored. To prevent amplification, replies to its address
 //! total at most [`UNPROVEN_REPLY_FACTOR`] (3) times the bytes received from it, and all such
 //! addresses outside the peer set together get at most 100 replies per second. An address in the
 //! peer set also gets periodic hellos, whatever it has sent.
-//!
-//! When two addresses lead to one member, only one link is used, and the other is its *alias*. A
-//! link is *configured* if its address is in the peer set, and *confirmed* once its peer has
-//! acknowledged a frame.
-//!
-//! `cx.due` caches when each link next has work, so it is invalidated whenever links change.
 // defines: link-4
 
 use std::collections::BTreeMap;
@@ -172,7 +161,7 @@ impl Membership {
         if let Some(proved) = proven {
             self.prove(proved, name, header.session, cx);
         }
-        // Digests (hashes of counts, for repair) go only to a verified peer.
+        // Digests go only to a verified peer.
         if hello.wants_digests && self.links.get(link_id).is_some_and(Link::is_up) {
             self.events.push_back((link_id, LinkEvent::WantsDigests));
         }

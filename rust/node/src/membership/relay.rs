@@ -1,14 +1,8 @@
 //! Relays rows around a broken link. spec: link-12
 //!
-//! Normally each member sends its rows directly to every peer. If A cannot reach B but both reach
-//! C, then C passes A's rows on to B, so that B still counts A's hits.
-//!
-//! Each member announces in its keepalives the peers that it cannot reach. Of the members that
-//! reach both ends, the one with the lowest node id relays the announcer's rows, naming their
-//! origin explicitly. Relaying stops when the announcements do. A member that uses forwarding, in
-//! which rows travel through random peers anyway, announces nothing.
-//!
-//! A link is an *alias*, and unused, if another link leads to the same member.
+//! If A cannot reach B but both reach C, then C passes A's rows on to B. Each member announces in
+//! its keepalives the peers that it cannot reach. Of the members that reach both ends, the member
+//! with the lowest node id relays the announcer's rows, naming their origin explicitly.
 //!
 //! A peer is unreachable after 5 s without a valid frame, 3.5 s without progress in its acks, or
 //! four consecutive timeouts. The timeouts need 0.9 s after an unacknowledged update, and are
@@ -193,8 +187,7 @@ impl Membership {
             .is_some_and(|link| link.tx.time_outs() == UNREACHED_TIME_OUTS)
     }
 
-    /// Adds this member's unreachable peers and its ordinal to a keepalive, if they fit. The
-    /// *ordinal* is its configured number under strict pacing, which peers check for duplicates.
+    /// Adds this member's unreachable peers and its ordinal to a keepalive, if they fit.
     pub(crate) fn plan_reach(&mut self, link_id: usize, plan: &mut Plan) {
         let Some(link) = self.links.get_mut(link_id) else {
             return;

@@ -2,15 +2,8 @@
 //! this member's.
 //!
 //! A member sends its status when a link comes up, when it starts to leave, and when a field that
-//! peers need changes, such as its key fingerprint, its host clock offset or the state of a
-//! *snapshot*, the bulk copy of counts for a starting member. An idle link therefore normally
-//! carries none. A lost status is resent, and a status that arrives after a newer one is ignored.
-//!
-//! Received statuses reveal peers with an older release, or with another *counter secret*. That
-//! secret hashes requests into counter keys, and the *key fingerprint* identifies it.
-//!
-//! A *limit digest* is a hash of one limiter's settings. Comparing these shows which limiters a
-//! peer enforces, and whether their settings differ. Each member still enforces its own limits.
+//! peers need changes, so an idle link normally carries none. A lost status is resent, and a status
+//! that arrives after a newer one is ignored.
 // spec: link-17
 
 use std::collections::BTreeMap;
@@ -91,9 +84,7 @@ impl Membership {
 
     /// Compares a peer's limit digests with this member's, and warns about differences.
     ///
-    /// The digest `UNLISTED` stands for a limiter that a member does not enforce together with its
-    /// peers: a local rule, or a removed rule whose counts are kept. Such a limiter is not
-    /// compared.
+    /// A limiter whose digest is [`LimiterSpec::UNLISTED`] is not compared.
     pub(crate) fn on_limits(
         &mut self,
         link_id: usize,
@@ -172,8 +163,7 @@ impl Membership {
 
     /// Stores a peer's status and returns how it relates to the last; `None` if it is out of date.
     ///
-    /// `seq` is the number of its frame. A status's *revision* changes with each reload that
-    /// changes the peer's limiters.
+    /// `seq` is the number of its frame.
     pub(crate) fn keep_status(
         &mut self,
         link_id: usize,

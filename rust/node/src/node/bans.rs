@@ -1,24 +1,10 @@
 //! Replicates bans, exemptions and the lists of denied keys.
 //!
-//! A *ban* denies a key's requests for a time, and an *exemption* frees a key from limits. Both
-//! must reach every member, so they are stored in registers: replicated values of which every
-//! member keeps the greatest. The caller publishes what this member has decided, and polls the
-//! `*_since` methods for what has changed.
-//!
-//! Each kind of entry travels in its own way:
-//!
 //! - An automatic ban, or its lifting, is encoded as the tombstone of a key reset, and so
-//!   replicates and is saved like one. The ban's start time and length are packed into one word,
-//!   which takes the place of the amount that a reset forgives. The greater word wins, which is the
-//!   later ban or lifting. spec: ban-6
+//!   replicates and is saved like one. The greater word wins, which is the later ban or lifting.
+//!   spec: ban-6
 //! - A manual ban or exemption is a register of its own, in which the greater word also wins.
 //!   spec: ban-13
-//! - Denials only inform operators of which keys are being denied. Each member sends its own
-//!   directly to its peers.
-//!
-//! A *lifting* ends a ban early, and is written as a ban of length 0. A `Dated` is the packed word
-//! of start time and length, and a `Scope` names a rule's counters. Registers are logged in order
-//! of change, and `Node::control_head` is the position of the latest entry in that log.
 
 use gabion_rule::Key;
 use gabion_rule::denied::{Dated, Denials, RECENT_MS, Scope};
@@ -30,7 +16,7 @@ use crate::limits::{MAX_DENIED_KEYS, MS};
 use crate::node::Node;
 
 impl Node {
-    /// Replicates a key's ban, or its lifting.
+    /// Replicates a key's ban, or its *lifting*, which ends a ban early and is a ban of length 0.
     pub fn publish_ban(&mut self, subject: (Scope, Key), ban: Dated) {
         let (scope, key) = subject;
         let tombstones = self.registers.tombstones();
@@ -56,12 +42,11 @@ impl Node {
     /// Sends this member's denials of a key to its peers, and to those that join while the key is
     /// recent or banned.
     ///
-    /// The caller limits this traffic. That is the *pump*, which connects the node to the counters
-    /// that decide requests. At an interval of 500 ms for each 32 peers, the pump publishes up to
-    /// 2,048 / min(peers, 32) of the keys that the member has denied since, each with the member's
-    /// own count. The log keeps the last 8,192 keys. Each link sends the log as it sends the
-    /// registers, but after all other content, and nobody forwards it. The receiving pump adds up
-    /// the latest count of each peer, for up to 32,768 pairs of key and peer.
+    /// The pump limits this traffic. At an interval of 500 ms for each 32 peers, the pump publishes
+    /// up to 2,048 / min(peers, 32) of the keys that the member has denied since, each with the
+    /// member's own count. The log keeps the last 8,192 keys. Each link sends the log as it sends
+    /// the registers, but after all other content, and nobody forwards it. The receiving pump adds
+    /// up the latest count of each peer, for up to 32,768 pairs of key and peer.
     // spec: ban-8
     pub fn publish_denials(&mut self, denials: Denials, ban: Dated) {
         self.denials.push(denials, ban.until_ms());

@@ -1,17 +1,9 @@
 //! Keeps a reliable message stream, a [`Channel`], to each peer that has exact rules, and reports
 //! whether those rules are exact at present.
 //!
-//! Under an exact rule, one member *owns* each key and grants its quota to the others. That
-//! protocol is in `crate::ownership`, which the caller runs beside the node. The node only carries
-//! the messages: the caller passes them to [`Node::send_messages`], and polls
-//! [`Node::poll_channels`] for those that arrive. Members are named by *member id*, a hash of node
-//! id and incarnation.
-//!
-//! A link has a channel while it is up, both ends have exact rules or slots, and they share the
+//! The node only carries the messages of `crate::ownership`, which the caller runs beside it. A
+//! link has a channel while it is up, both ends have exact rules or slots, and they share the
 //! secret that counter keys are hashed with.
-//!
-//! A channel is *open* once the peer has answered. If the peer then acknowledges nothing for 250
-//! ms, it is *silent*: this member gives up on it, and its keys move to other owners.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -74,7 +66,7 @@ impl Channels {
 }
 
 impl Node {
-    /// This member's id among the owners. It changes with the incarnation.
+    /// This member's id among the owners: a hash of its node id and incarnation.
     pub fn member_id(&self) -> u64 {
         origin_weight(self.cx.me)
     }
@@ -281,7 +273,7 @@ impl Node {
     }
 
     /// Closes the channel of a link that went down, even if it has come back up since. Also drops
-    /// the link's unsent parcels, the single messages that travel outside a channel.
+    /// the link's unsent parcels.
     pub(super) fn close_channel(&mut self, link_id: usize) {
         self.parcels.forget(link_id);
         if let Some(member) = self.channels.close(link_id) {
@@ -312,8 +304,7 @@ impl Node {
         channels.link_of.insert(member, link_id);
     }
 
-    /// Passes a received *segment*, the part of a frame with a channel's messages and ack, to the
-    /// link's channel.
+    /// Passes a received segment to the link's channel.
     pub(super) fn on_segment(&mut self, link_id: usize, segment: Segment) {
         if let Some((channel, mut env)) = self.channel(link_id) {
             let is_given_up = channel.is_given_up(&segment);
@@ -355,8 +346,7 @@ impl Node {
     /// Joins, departures and reloads delay requests but keep their verdicts. So only a disturbance
     /// that lasts, or that was not announced, counts against a rule. spec: exa-14
     ///
-    /// The *roster* has the owners that this member knows of, and is *agreed* if all peers have
-    /// announced the same owners. A rule gets the first reason that applies.
+    /// A rule gets the first reason that applies.
     pub fn exact_status(&self, ownership: &Ownership, now: Now) -> ExactStatus {
         let roster = ownership.roster();
         let is_cut_off = self.may_be_partitioned(now);

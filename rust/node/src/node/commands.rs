@@ -1,19 +1,9 @@
 //! Control commands: limiter resets, flag changes and key resets, issued here or received from
 //! peers.
 //!
-//! Counts only grow, so no command changes one. Each is merged into the registers, the replicated
-//! settings, from where it reaches every member:
-//!
-//! - A limiter reset raises the limiter's reset generation, under which it counts afresh.
-//! - A flag change carries a version, and the higher version wins.
-//! - A key reset is a *tombstone* that says how much of the key's count is forgiven.
-//!
-//! Tombstones also record retired origins and retained limiters, so those arrive here as well. A
-//! retired origin is a past run of a member whose counts are compacted, and a retained limiter is a
-//! removed rule whose counts are kept.
-//!
-//! Registers are logged in the order of their changes, so callers poll for news by *log position*
-//! (`position`).
+//! Counts only grow, so no command changes one. Each is merged into the registers, from where it
+//! reaches every member. Retirements and retained limiters are tombstones like key resets, so they
+//! arrive here as well.
 
 use std::collections::BTreeSet;
 
@@ -280,9 +270,8 @@ impl Node {
 
     /// Applies tombstones.
     ///
-    /// A token bucket's history has *checkpoints*, which state its debt at some time. That debt
-    /// includes hits that a reset forgives, so this returns further resets that void the
-    /// checkpoints held here. spec: ord-14
+    /// The debt in a token bucket's checkpoints includes hits that a reset forgives, so this
+    /// returns further resets that void the checkpoints held here. spec: ord-14
     fn apply_tombstones(&mut self, tombstones: &[Tombstone]) -> Vec<Tombstone> {
         let mut retired = Vec::new();
         let mut follow_ups = Vec::new();
@@ -305,8 +294,8 @@ impl Node {
             }
         }
         if !retired.is_empty() {
-            // Retiring moves counts between origins, so the bulk copies of counts (snapshots) that
-            // are being sent to peers must start over.
+            // Retiring moves counts between origins, so the snapshots that are being sent to peers
+            // must start over.
             self.cx.cells.retire(retired, self.cx.me);
             self.replication.rescan_snapshots();
         }
@@ -342,8 +331,7 @@ impl Node {
     }
 
     /// Publishes an own count that a peer or a file has raised. If the key was reset, its row must
-    /// be rebuilt as well. `id` is the count's record in the store, and `group` groups the records
-    /// of one limiter and epoch.
+    /// be rebuilt as well. `id` is the count's cell.
     pub(super) fn own_count_returned(&mut self, group: u32, id: u32) {
         self.replication
             .queue(group, id, &mut self.forwarding, &mut self.cx);

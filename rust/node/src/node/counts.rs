@@ -1,20 +1,8 @@
 //! Merges counts into the store, from this member and its peers, and reads them back.
 //!
-//! Counts merge by maximum per origin (one run of a member), so repeated or reordered updates do no
-//! harm. A local increase is queued for publication. A remote increase queues the key's new total
-//! as an effect, and may be relayed or forwarded. Both are also recorded as hit rates, for the
-//! reported bound on over-admission. To *publish* a count is to release it for sending, and a
-//! cell's `emitted` is its last published count.
-//!
-//! Remote counts arrive in two forms. A rows section has the counts of one origin, and a *spread*
-//! section has forwarded counts of many. Each section covers one limiter and epoch, whose cells
-//! make up an epoch group of the store. A cell, named by its `id`, holds every origin's count of
-//! one key.
-//!
-//! For a token bucket, the epoch is an interval and the count is an encoded [`Record`].
-//!
-//! A row is *deferred* if its sender held it back for longer than usual, so that more hits share
-//! one update. Its increase then does not show the key's rate.
+//! Counts merge by maximum per origin, so repeated or reordered updates do no harm. A local
+//! increase is queued for publication. A remote increase queues the key's new total as an effect,
+//! and may be relayed or forwarded.
 
 use std::cmp::Ordering;
 
@@ -145,7 +133,7 @@ impl Node {
             self.on_own_echo(group, batch);
             return;
         }
-        // An archive (summed counts) of another set of retired origins could count hits twice.
+        // An archive of another set of retired origins could count hits twice.
         if !self.cx.cells.accepts(group, origin) {
             return;
         }
@@ -248,8 +236,7 @@ impl Node {
             }
         }
         let raised = self.cx.stats.rows_raised - before;
-        // Credits the rows to a pending *whole* repair, which covers all origins of the epoch
-        // group.
+        // Credits the rows to a pending whole repair.
         self.repair.whole_progressed(
             link_id,
             limiter,
@@ -305,7 +292,7 @@ impl Node {
     /// origins. Afterwards `counts` has only the origins that rose, each with its increase in hits.
     ///
     /// With `forward`, the increases count as recent and are passed on, except for those of an
-    /// *archive*, the merged counts of departed origins.
+    /// archive.
     fn take_key(
         &mut self,
         group: u32,
@@ -427,8 +414,8 @@ impl Node {
         }
     }
 
-    /// Re-evaluates whether a key's unpublished hits are *urgent*, and so go out in the next send
-    /// round. Its token bucket lacks `used` tokens in the `current` interval.
+    /// Re-evaluates whether a key's unpublished hits are urgent. Its token bucket lacks `used`
+    /// tokens in the `current` interval.
     pub fn reconsider(&mut self, limiter: RuleIdx, key: Key, current: Interval, used: u64) {
         for back in 0..=WAITING_INTERVALS {
             let interval = current.at(current.start_ns.saturating_sub(back * current.width_ns));

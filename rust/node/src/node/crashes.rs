@@ -1,12 +1,10 @@
 //! Records the seconds whose hits a crash may have lost, so that usage exports report them.
 //! spec: use-16
 //!
-//! A crash has two witnesses. The peers see a member vanish without a leave message, and the
-//! member's next start finds that its state file was not closed. Either writes a replicated note
-//! under the incarnation that ended.
-//!
-//! A peer cannot tell a crash from a partition. So whoever learns that the incarnation has kept its
-//! hits after all withdraws the note.
+//! The peers see a member vanish without a leave message, and the member's next start finds that
+//! its state file was not closed. Either writes a replicated note under the incarnation that ended.
+//! A peer cannot tell a crash from a partition, so whoever learns that the incarnation has kept its
+//! hits withdraws the note.
 
 use std::ops::RangeInclusive;
 

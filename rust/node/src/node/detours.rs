@@ -1,17 +1,10 @@
 //! Keeps a link with a channel working when its direct path fails, by sending a copy of each frame
 //! through a third member, the *relay*. spec: link-21
 //!
-//! A link has a *channel*, a reliable message stream, if both members have exact rules or limits on
-//! requests in flight. A third member can pass plain counts on by itself, but those features need a
-//! conversation between the two ends. The sender wraps the frame in an [`Envelope`] that names the
-//! receiver. The relay passes it on with the sender's name in that place, and the receiver handles
-//! the frame as if it had come directly. The frames are unchanged, so every protocol above the link
-//! works as before, and the replay window drops whichever copy arrives second.
-//!
-//! A relay uses only links that need no detour themselves, so a detour has exactly two hops.
-//!
-//! Envelopes travel as *parcels*, single messages that go out in a link's next frame. `touch`
-//! updates a link's deadline, so that it sends them at once.
+//! A third member can pass plain counts on by itself, but a channel needs a conversation between
+//! the two ends. The frames are unchanged in their [`Envelope`], so every protocol above the link
+//! works as before, and the replay window drops whichever copy arrives second. A relay uses only
+//! links that need no detour themselves, so a detour has exactly two hops.
 
 use gabion_wire::{Envelope, Parcel, Piece, peek_header};
 
@@ -172,8 +165,8 @@ impl Node {
     }
 }
 
-/// Whether a link is up and still sends. An alias is an unused second address of a member, and
-/// `has_left` means that this member has sent its leave message.
+/// Whether a link is up and still sends. `has_left` means that this member has sent its leave
+/// message.
 fn is_in_service(link: &Link) -> bool {
     link.is_up() && !link.is_alias() && !link.has_left()
 }

@@ -1,23 +1,12 @@
-//! What an export of usage needs from the node. An export lists each customer's hits in a period,
-//! for billing, so it must be complete or say what it lacks. spec: use-4 to use-6
+//! What an export of usage needs from the node: lost counts, the peers whose counts are here,
+//! customers' names, and stops. An export is for billing, so it must be complete or say what it
+//! lacks. spec: use-4 to use-6, use-8
 //!
-//! - *Losses.* A full store keeps the counts of quotas (limits over long periods, or per customer)
-//!   in preference to others, and a member that loses some all the same replicates a [`LOSS_MARK`].
-//! - *Sources.* [`Node::sources`] tells for each peer whether its counts are here.
-//! - *Names.* Counter keys are hashes, so members replicate the customers' names, and the keys that
-//!   have left a lookup, the operator's list of customers (*former keys*). Any member can then
-//!   export their usage. spec: use-8
-//! - *Stops.* A peer that is down leaves no gap if it handed over all its counts first.
-//!   spec: use-15
-//!
-//! A leave message does not show such a stop: nginx also sends one at each reload, and a member
-//! sends one when its hand-over has timed out. So the member that stops announces the fact in its
-//! status. Its peers write the stop into a register (a replicated value) for its address, which
-//! reaches later members too. Whoever hears a hello from that address overwrites the register.
-//!
-//! To *hand over* is to send a stopping member's counts to its peers, and a *hello* is the first
-//! message of a handshake. A `Presence` is the latest sign of whether a member runs at an address:
-//! a hello or a stop, with its time.
+//! A peer that is down leaves no gap if it handed over all its counts first. A leave message does
+//! not show such a stop: nginx also sends one at each reload, and a member sends one when its
+//! hand-over has timed out. So the member that stops announces the fact in its status. Its peers
+//! write the stop into a register for its address, which reaches later members too. Whoever hears a
+//! hello from that address overwrites the register. spec: use-15
 //!
 //! A member that forwards announces no stop, and nginx announces a stop only after `QUIT`, once its
 //! other workers have ended. Members that list the address renew the register. A start does not

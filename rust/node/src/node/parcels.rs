@@ -1,18 +1,5 @@
 //! Sends and receives [`Parcel`]s: single messages to one peer, each of which goes out once, in the
 //! link's next frame. The node does not resend a lost parcel. spec: wire-96
-//!
-//! Three features use parcels, and each has its own queue of arrivals:
-//!
-//! - *Leases*, the concurrency slots that a request holds in gabiond, which any member may be asked
-//!   to release.
-//! - *Surveys*, in which a member asks its peers for their busiest keys. spec: wire-99
-//! - *Envelopes*, which carry a frame through a third member when the direct path fails. The node
-//!   handles these itself.
-//!
-//! Peers are named by *member id*, a hash of node id and incarnation.
-//!
-//! A limiter is a rule's set of counters. It is *unlisted* if it is local or removed, and so is not
-//! compared with those of peers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -47,8 +34,8 @@ pub enum Arrival {
     Left(u64),
 }
 
-/// A node's queues. It takes no parcels about leases until it is
-/// [opened](Node::open_for_parcels).
+/// A node's queues, with separate arrivals for leases, surveys and envelopes. It takes no parcels
+/// about leases until it is [opened](Node::open_for_parcels).
 #[derive(Debug, Default)]
 pub(super) struct Queues {
     /// What this member does with leases; `None` while nobody reads the arrivals.

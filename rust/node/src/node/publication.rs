@@ -1,13 +1,5 @@
-//! Lets the node's caller see and steer when local counts are published.
-//!
-//! To *publish* a count (a row) is to release it for sending to peers. Sending each hit at once
-//! would be costly, so the *error budget* lets the members hold back a small part of a key's
-//! remaining quota. A changed count is *urgent* once its unpublished hits reach this member's share
-//! of the error budget, and then goes out in the next *send round*. Other counts wait for a flush
-//! within the heartbeat (500 ms by default), or longer if they are *deferred*. Replication
-//! implements that schedule. These methods pass it what only the caller knows: which counts are
-//! refunds, which keys have limits of their own, and which limiters (rules' sets of counters) may
-//! be deferred.
+//! Lets the node's caller see and steer when local counts are published. It passes on what only the
+//! caller knows: refunds, keys with limits of their own, and which limiters may be deferred.
 
 use std::collections::BTreeSet;
 
@@ -43,8 +35,8 @@ impl Node {
             .publish_undeferred(&mut self.forwarding, &mut self.cx);
     }
 
-    /// Lets the rows of the limiters with these digests (hashes of their settings) wait for up to
-    /// 1.75 s, so that more hits share an update. spec: rep-27
+    /// Lets the rows of the limiters with these digests wait for up to 1.75 s, so that more hits
+    /// share an update. spec: rep-27
     pub fn set_deferrable(&mut self, digests: &BTreeSet<u64>) {
         self.replication.deferred.allow(digests);
     }
@@ -79,10 +71,10 @@ impl Node {
     /// Sets the limit under which a key was last charged here; `None` if that is not known.
     ///
     /// In a window whose keys have limits of their own, that limit decides when the key's hits are
-    /// urgent. Decisions leave that limit for the pump, which passes their counts to the node, in a
-    /// direct-mapped cache of 16,384 keys. A key that is not in the cache gets the rule's smallest
-    /// limit, and so is published too early rather than too late. The reported bound on
-    /// over-admission uses the largest limit that this member has seen.
+    /// urgent. Decisions leave that limit for the pump in a direct-mapped cache of 16,384 keys. A
+    /// key that is not in the cache gets the rule's smallest limit, and so is published too early
+    /// rather than too late. The reported bound on over-admission uses the largest limit that this
+    /// member has seen.
     // defines: rep-26
     pub fn set_key_limit(&mut self, limiter: RuleIdx, key: Key, limit: Option<u32>) {
         self.cx.key_limits.set(limiter, key, limit);

@@ -1,12 +1,6 @@
 //! The receive path: checks a datagram, and routes its sections to the components.
 //!
-//! A datagram holds one frame: a header and a list of typed *sections*, such as rows, an ack, or
-//! hashes of counts (digests). Membership owns the links, the store merges counts, and repair
-//! compares digests to find lost rows.
-//!
-//! Membership authenticates the frame and finds its link. An *introduction* only advances the
-//! handshake. A *sequenced* frame is accepted once, and only from the link's verified session. Any
-//! section can change a link, so link events are dispatched after each.
+//! Any section can change a link, so link events are dispatched after each.
 
 use std::net::SocketAddr;
 
@@ -53,8 +47,7 @@ impl Node {
         }
     }
 
-    /// Handles a frame, and then its *envelopes*: copies of frames that travel through a third
-    /// member because the direct path has failed.
+    /// Handles a frame, and then its envelopes.
     pub(super) fn take_frame(
         &mut self,
         from: SocketAddr,
@@ -104,9 +97,8 @@ impl Node {
 
     /// Accepts a frame of the link's verified session, and applies each of its sections.
     ///
-    /// A *sparse* header says that the peer *forwards*: it spreads counts through random peers, and
-    /// sends keepalives less often, so the link's timeouts must change. Forwarded counts come in
-    /// `Spread` sections, and are repaired by *whole* digests, which cover all members' counts.
+    /// A sparse header says that the peer sends keepalives less often, so the link's timeouts must
+    /// change.
     fn take_sequenced(
         &mut self,
         link_id: usize,

@@ -148,8 +148,8 @@ impl Node {
         for link in self.membership.links().iter().filter(|link| link.is_up()) {
             self.repair.list_again(link.id());
         }
-        // A peer answers a new revision with its digests (hashes of its counts, from which this
-        // member finds what it lacks), but a peer of an earlier release must be asked for them.
+        // A peer answers a new revision with its digests, but a peer of an earlier release must be
+        // asked for them.
         Repairer::request_all_digests(&mut self.membership, &mut self.cx);
     }
 }

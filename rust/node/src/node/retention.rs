@@ -1,8 +1,5 @@
-//! Keeps the counts of limiters that this member does not have, so that they survive reloads and
-//! restarts while their rule is absent.
-//!
-//! A limiter is a rule's set of counters. If a rule is removed by mistake and restored an hour
-//! later, its clients should not get a fresh quota.
+//! Keeps the counts of limiters that this member does not have. If a rule is removed by mistake and
+//! restored an hour later, its clients should not get a fresh quota.
 //!
 //! A reload keeps a removed rule's rows in the table, after those of the configured rules, for 24
 //! hours or for as long as its hits can count, if that is shorter. The first reload after that
@@ -20,10 +17,6 @@
 //! can remove a rule too. A state file therefore describes every limiter that has counts, and a
 //! leaving member writes tombstones for the limiters that no remaining peer has (*orphans*).
 //! spec: ret-2, ret-3
-//!
-//! The node's list of limiters has the *configured* ones first, including the unlisted. After them
-//! come those that were *added* because of a tombstone. On the wire, a limiter tombstone is a kind
-//! of `Retirement`.
 // defines: ret-1
 
 use std::collections::BTreeSet;
@@ -54,8 +47,7 @@ fn is_unlisted(spec: &LimiterSpec) -> bool {
 
 impl Node {
     /// The entries that only a state file needs: the limiters that have counts, in case it is
-    /// loaded by a member that lacks some of them, and the bases of [`Node::keep_base`], which
-    /// record what resets have taken out of the table.
+    /// loaded by a member that lacks some of them, and the bases of [`Node::keep_base`].
     ///
     /// An expiry of 0 leaves it to the member that loads the file to start the retention.
     pub fn file_tombstones(&self) -> Vec<Tombstone> {

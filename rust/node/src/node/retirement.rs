@@ -1,10 +1,6 @@
-//! Retires departed origins, so that memory does not grow with every restart in the cluster.
-//!
-//! Each run of a member is an origin with its own counts, and is numbered by an incarnation.
-//! Retiring origins merges their counts into one *archive* count per key, and a replicated record
-//! (a *tombstone*) makes every member do the same. The compactor decides which origins have
-//! departed, and this module decides when it is safe to act. A live member that was retired by
-//! mistake, as in a partition, continues under a new incarnation. spec: rep-21, rep-24, rep-25
+//! Retires departed origins, so that memory does not grow with every restart in the cluster. The
+//! compactor decides which origins have departed, and this module decides when it is safe to act.
+//! spec: rep-21, rep-24, rep-25
 
 use gabion_wire::{Origin, Retirement, Tombstone, origin_weight};
 
@@ -49,8 +45,9 @@ impl Node {
         incarnation
     }
 
-    /// Continues under another incarnation. The counts so far become those of a departed origin, so
-    /// [`Input::Own`] must start from 0. Peers see a restart.
+    /// Continues under another incarnation, as a live member must that was retired by mistake. The
+    /// counts so far become those of a departed origin, so [`Input::Own`] must start from 0. Peers
+    /// see a restart.
     pub fn renew(&mut self, incarnation: u64, now: Now) {
         let old = self.cx.me;
         if old.incarnation == incarnation {

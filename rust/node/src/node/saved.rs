@@ -1,14 +1,5 @@
-//! Exports counts for a state file or a successor, and restores them.
-//!
-//! Restored counts merge by maximum, like those of a peer, so a copy that is stale or loaded twice
-//! does no harm.
-//!
-//! The *bases* of reset keys are saved with the counts, so that they survive a reload. A reset
-//! clears a key's row in the table, but replicated counts only grow. The pump therefore adds a base
-//! to the row's count. spec: pmp-16
-//!
-//! For example, a key that is reset after 70 local hits has a base of 70. Five hits later its row
-//! shows 5, and this member publishes 75.
+//! Exports counts for a state file or a successor, and restores them. Restored counts merge by
+//! maximum, so a copy that is stale or loaded twice does no harm.
 
 use std::collections::BTreeMap;
 
@@ -22,6 +13,10 @@ use crate::renumbering::Renumbering;
 use crate::store::Refused;
 
 /// The part of this incarnation's count that a reset has taken out of the key's row.
+///
+/// A reset clears the row, but replicated counts only grow, so the pump adds the base to the row's
+/// count. A key that is reset after 70 local hits has a base of 70. Five hits later its row shows
+/// 5, and this member publishes 75. Bases are saved, so that they survive a reload. spec: pmp-16
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Base {
     /// Which limiter.
@@ -60,9 +55,7 @@ impl Node {
     /// About `batch` counts from `cursor` on, and the next cursor unless the scan is complete.
     /// A scan starts at 0 and sees every count that exists throughout it.
     ///
-    /// The cursor is the id of a *cell*, the store's record of one limiter, epoch and key. A cell
-    /// has a count for each *origin* (run of a member), and its *epoch group* gives its limiter and
-    /// epoch.
+    /// The cursor is the id of a cell.
     pub fn export(&self, mut cursor: u32, batch: usize) -> (Vec<Count>, Option<u32>) {
         let mut counts = Vec::with_capacity(batch);
         let mut remote = Vec::new();
@@ -138,8 +131,8 @@ impl Node {
             }
             return Ok(());
         }
-        // An archive (the merged counts of departed origins) is skipped if it covers other origins
-        // than the archive here, since hits could count twice.
+        // An archive is skipped if it covers other origins than the archive here, since hits could
+        // count twice.
         if !cells.accepts(group, count.origin) {
             return Ok(());
         }

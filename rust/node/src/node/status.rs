@@ -1,10 +1,5 @@
 //! The node's status interface: bounds, readiness, peers and statistics, and the settings that it
 //! announces to peers.
-//!
-//! The node replicates one member's counts, and its caller reads these methods for readiness
-//! checks, metrics and status pages. Most only gather what the node's components know.
-//!
-//! The *bound* estimates how many hits the cluster may admit beyond a limit.
 
 use std::net::SocketAddr;
 
@@ -36,7 +31,7 @@ impl Node {
 
     /// Sets this member's *ordinal*, the configured number that selects its share of a limit under
     /// strict pacing. Keepalives announce it, so that duplicates are reported. They do not while
-    /// this member *forwards*, which is to spread counts through random peers. spec: pace-6
+    /// this member forwards. spec: pace-6
     pub fn set_ordinal(&mut self, ordinal: Option<u32>) {
         self.membership.set_ordinal(ordinal);
     }
@@ -185,8 +180,8 @@ impl Node {
         &self.cx.stats
     }
 
-    /// Sets the digests of this member's lookups, the operator's lists that rules consult. They are
-    /// sent with its status, so that members can report lookups that differ. spec: lkp-7
+    /// Sets the digests of this member's lookups. They are sent with its status, so that members
+    /// can report lookups that differ. spec: lkp-7
     pub fn set_lookups(&mut self, digests: Vec<LookupDigest>) {
         if self.lookups != digests {
             self.lookups = digests;

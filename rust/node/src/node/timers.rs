@@ -1,16 +1,8 @@
 //! The node's periodic work, and the computation of its next deadline.
 //!
-//! The node has no thread or clock of its own, so its caller gives it a *tick* at the time that it
-//! asks for. A tick publishes the rows that are due, runs the timers of repairs and of links (one
-//! per peer), adjusts the cluster clock and expires epochs. Once a second it also runs the slower
-//! tasks in `upkeep`. At [`Node::next_deadline`], a tick followed by `poll_transmit` until `None`
-//! clears that deadline, so a caller that waits for it neither spins nor runs late.
-//!
-//! Computing a link's deadline asks every component, so deadlines are cached. Code that changes one
-//! link calls [`Node::touch`], and code that may affect all links invalidates the cache.
-//!
-//! *Cluster time* is the wall clock that the members keep aligned. It is corrected gradually (a
-//! *slew*) or at once (a *step*).
+//! At [`Node::next_deadline`], a tick followed by `poll_transmit` until `None` clears that
+//! deadline, so a caller that waits for it neither spins nor runs late. Code that changes one link
+//! calls [`Node::touch`], and code that may affect all links invalidates the cached deadlines.
 
 use crate::api::{Effect, Note};
 use crate::chore::Chore;
@@ -21,8 +13,8 @@ use crate::membership::link::Link;
 use crate::node::Node;
 use crate::repair::Repairer;
 
-/// The store drops all records (cells) of an expired epoch (an epoch group) at once, but frees only
-/// this many per call, which bounds the time that one call takes.
+/// The store drops all cells of an expired epoch at once, but frees only this many per call, which
+/// bounds the time that one call takes.
 const CELLS_PER_CALL: usize = 4_096;
 /// The interval of upkeep: warnings, relays, compaction and gauges.
 const UPKEEP_EVERY_NS: u64 = SECOND;
@@ -326,14 +318,14 @@ impl Node {
         }
     }
 
-    /// Whether the caller has taken all that the node has for its counter table, so that the gossip
-    /// thread (the *driver*) may sleep until the next request. spec: pmp-18
+    /// Whether the caller has taken all that the node has for its counter table, so that the driver
+    /// may sleep until the next request. spec: pmp-18
     pub fn is_drained(&self) -> bool {
         self.cx.outbox.is_empty()
     }
 
-    /// Notes that the driver is not needed before this monotonic time, so its absence is no
-    /// *stall*, a pause that would raise the reported bound on over-admission.
+    /// Notes that the driver is not needed before this monotonic time, so its absence is no stall,
+    /// which would raise the reported bound.
     pub fn rested_until(&mut self, mono_ns: u64) {
         self.stalls.rested_until_ns = mono_ns;
     }

@@ -1,10 +1,5 @@
 //! The send path: visits due links round-robin, and fills each frame from the components.
 //!
-//! The node's caller polls `poll_transmit` for datagrams (frames) to send. For each frame, the
-//! components first reserve space in a `Plan`, which is then written in one pass.
-//!
-//! The *window* limits a link's unacknowledged frames.
-//!
 //! Links send one frame at a time, or up to 32 while a link has published rows left, so that its
 //! peer wakes once for them.
 //!
@@ -204,8 +199,8 @@ impl Node {
             .forwarding
             .plan_packets(link_id, &mut plan.free_bytes, &mut self.cx);
         self.repair.plan_answers(link, plan, &mut self.cx);
-        // The dirty log lists the published rows. A link skips an entry that a later one
-        // supersedes, but the reported bound must still allow for that update's age.
+        // A link skips a log entry that a later one supersedes, but the reported bound must still
+        // allow for that update's age.
         let overran = self.replication.plan_log(link_id, plan, &mut self.cx);
         self.replication
             .note_superseded(link, plan.range, &plan.superseded, &self.cx);
@@ -221,8 +216,7 @@ impl Node {
     }
 
     /// Adds this member's status, if the link owes one and it fits. Each component supplies its own
-    /// fields. `exact` says that this member keeps channels, and the revision changes when a reload
-    /// changes its limiters.
+    /// fields.
     fn plan_status(&mut self, link_id: usize, plan: &mut Plan) {
         let bytes = Status::MAX_BYTES + LookupDigest::section_bytes(self.lookups.len());
         if let Some(mut status) = self.membership.take_status(link_id, plan, bytes) {

@@ -1,9 +1,5 @@
-//! Throttles operator warnings to one per kind and subject per minute, in bounded memory.
-//!
-//! A warning (`Note`) can be raised for every datagram, for example when a peer has the wrong
-//! signing key, which would flood the log. The outbox therefore asks `Notes::admit` before it
-//! queues a warning. The note itself is the map's key, so the same warning about two different
-//! peers is reported for each.
+//! Throttles operator warnings to one per kind and subject per minute, in bounded memory. A warning
+//! can be raised for every datagram, which would flood the log.
 
 use std::collections::BTreeMap;
 

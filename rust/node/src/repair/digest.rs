@@ -1,11 +1,7 @@
 //! Chooses the per-origin digests to announce, and compares those that arrive.
 //!
-//! Members find lost rows by comparing digests. A digest is the row count and hash of the counts of
-//! one origin in an epoch group. A member sends its own digests only after all published rows, so
-//! without loss they match even for hot keys. A mismatch means that rows were lost, delayed or
-//! rejected, and queues a repair. spec: rep-6
-//!
-//! Digests are announced in three ways:
+//! A member sends its own digests only after all published rows, so without loss they match even
+//! for hot keys. spec: rep-6
 //!
 //! - A *digest list* covers every epoch group at once, when a link comes up or has lost rows.
 //!   spec: rep-8
@@ -18,9 +14,6 @@
 //! A member that uses forwarding sends none of these, because its whole digests (see `entropy`)
 //! cover every origin. Nor does it announce unreachable peers, because forwarded updates route
 //! around broken links.
-//!
-//! An epoch is *lasting* if it is needed for longer than one keepalive interval. Other epochs would
-//! be over before a repair could help, so their digests are neither sent nor compared.
 // defines: dis-10
 
 use gabion_wire::{Digest, Origin, Scope};
@@ -234,8 +227,7 @@ impl Repairer {
         let Ok(group) = cx.cells.group_or_new(limiter, scope.epoch) else {
             return;
         };
-        // An *archive* is a made-up origin with the summed counts of departed ones. The archive of
-        // another set of origins could count hits twice, and must not be merged.
+        // The archive of another set of origins could count hits twice, and must not be merged.
         if !cx.cells.accepts(group, origin) {
             return;
         }

@@ -1,23 +1,16 @@
 //! Anti-entropy for forwarding: random pairs of members compare their counts and repair the
 //! differences.
 //!
-//! With *forwarding*, rows spread through random peers instead of going directly to every member.
-//! That misses a few members with each update, and a member gets the rows of one origin from many
-//! peers. So the members compare *whole digests*: a row count and a hash, which cover all origins
-//! in an epoch group. Twice a second, a member sends its next 16 to a random peer. On a mismatch,
-//! the peer queues a repair and replies once with its own digest, so both sides converge.
-//! spec: dis-6
-//!
-//! In a repair, the member sends a hash for each partition of the keys. The peer queues that
-//! request as a *job*, and replies with the rows of the partitions that differ.
+//! Forwarding misses a few members with each update, and a member gets the rows of one origin from
+//! many peers, so the members compare whole digests. Twice a second, a member sends its next 16 to
+//! a random peer. On a mismatch, the peer queues a repair and replies once with its own digest, so
+//! both sides converge. spec: dis-6
 //!
 //! Digests of busy epoch groups rarely match, so repairs are throttled. An epoch group is repaired
 //! at most every 0.5 s, or every 1 s if the last repair raised nothing and nothing has changed
 //! locally. After 16 such fruitless repairs, peers with fewer rows are skipped. Repair pauses while
 //! the store is full. Repairs start in order of arrival, and a repair from a peer with fewer rows
 //! is not retried. A starting member requests all whole digests from three peers in turn.
-//!
-//! The origin `ALL` marks a repair or job as covering all origins.
 // defines: dis-8
 
 use gabion_rule::RuleIdx;
@@ -116,8 +109,7 @@ impl Repairer {
     }
 
     /// This member's whole digest of an epoch group. `None` if the epoch group has no rows, or if
-    /// its epoch is not *lasting*: it ends within one keepalive interval, too soon for a repair to
-    /// help.
+    /// its epoch ends too soon for a repair to help.
     fn whole_digest(limiter: RuleIdx, epoch: u64, cx: &Context) -> Option<Digest> {
         if !cx.is_lasting(limiter, epoch) {
             return None;

@@ -1,15 +1,9 @@
 //! Schedules repairs: which run, when each sends its next request, and when it ends.
 //! spec: rep-8, rep-9
 //!
-//! A digest is a hash of the rows of one limiter, epoch and origin. A repair fetches from one peer
-//! the rows behind a digest that did not match. It splits the keys into partitions of about 64
-//! rows, and requests them in batches. Replies have no end marker, so a batch counts as finished
-//! when its rows stop arriving.
-//!
-//! Only a few repairs run at once. Every peer may hold the rows of a third member, so those are
-//! fetched from one peer at a time; otherwise a joining member would get each row from all of them.
-//!
-//! A *whole* repair, whose origin is `ALL`, covers the rows of every origin at once.
+//! Replies have no end marker, so a batch of partitions counts as finished when its rows stop
+//! arriving. Every peer may hold the rows of a third member, so those are fetched from one peer at
+//! a time. Otherwise a joining member would get each row from all of them.
 
 use gabion_wire::Origin;
 
@@ -237,8 +231,8 @@ impl Repairs {
             let index = self.queue.iter().position(|r| r.is_over(now_ns))?;
             stats.repairs_timed_out += u64::from(!self.queue[index].answered);
             if !self.queue[index].schedule_retry(now_ns) {
-                // Repairs of all origins (*whole* repairs) run from one peer at a time, in order of
-                // arrival. `swap_remove` would let the last overtake the others. spec: dis-8
+                // Whole repairs run from one peer at a time, in order of arrival. `swap_remove`
+                // would let the last overtake the others. spec: dis-8
                 return Some(match self.queue[index].origin {
                     ALL => self.queue.remove(index),
                     _ => self.queue.swap_remove(index),

@@ -1,16 +1,4 @@
 //! Adds repair traffic to a link's frames, and resets a link's repair state when the link changes.
-//!
-//! Repair recovers lost rows. Members announce hashes of their counts (digests), a member whose
-//! digest differs sends a request, and the peer replies with the rows.
-//!
-//! A frame is first collected in a [`Plan`], which tracks the space that is left. Each `plan_*`
-//! method adds one kind of content:
-//!
-//! - A *list*, when a link comes up or has lost rows: a digest of each limiter's settings, so that
-//!   the peer can report differences, and then the digests of the counts. spec: rep-8
-//! - The digests that a keepalive carries.
-//! - This member's repair requests, and "not kept" replies to the peer's requests.
-//! - The rows that the peer has requested (*jobs*), within the link's rate limit.
 
 use gabion_wire::LimitEntry;
 
@@ -28,8 +16,7 @@ use crate::repair::Repairer;
 use crate::repair::state::{List, REPAIR_BATCH_ROWS, Session, WholeList};
 
 impl Repairer {
-    /// Keeps a link's repair state in step with the link. `forwards` says whether this member sends
-    /// its rows through random peers.
+    /// Keeps a link's repair state in step with the link.
     pub(crate) fn on_link_event(
         &mut self,
         link_id: usize,
@@ -57,9 +44,9 @@ impl Repairer {
                 session.not_kept.clear();
                 self.repairs.cancel_link(link_id);
             }
-            // The peer has repeated the handshake with another random number (*nonce*). It may be
-            // the same process, which does not list its digests again. Its repairs therefore start
-            // over, and are not cancelled.
+            // The peer has repeated the handshake with another nonce. It may be the same process,
+            // which does not list its digests again. Its repairs therefore start over, and are not
+            // cancelled.
             LinkEvent::Restarted => self.repairs.restart_link(link_id),
             // This member has begun to pass on the rows of an origin that cannot reach the peer.
             // The peer needs that origin's digests too.

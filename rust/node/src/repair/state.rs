@@ -1,14 +1,7 @@
 //! The data that digest repair keeps between frames.
 //!
-//! Repair recovers lost rows. Members announce digests, which are hashes of the counts of an
-//! origin. A member whose digest differs splits the keys into *partitions*, and sends a sum of row
-//! hashes for each. The peer replies with the rows of the partitions whose sums differ from its
-//! own. The sibling modules hold the logic.
-//!
-//! Lists of digests and replies to requests can be far longer than a frame, so each has a cursor
-//! from which the next frame continues. A cursor names an epoch group (the cells of one limiter and
-//! epoch) by its limiter and epoch, which stays valid when epoch groups come and go. A *whole*
-//! digest or request covers the counts of all origins, and any other covers one origin's.
+//! Lists of digests and replies to requests can be far longer than a frame, so each has a cursor. A
+//! cursor is a limiter and an epoch, which stays valid when epoch groups come and go.
 
 use std::collections::VecDeque;
 
@@ -116,7 +109,7 @@ pub(crate) struct WholeBackoff {
     pub(super) held: (u32, u64),
 }
 
-/// The repair state of one *link*, that is, for one peer.
+/// The repair state of one link.
 #[derive(Debug, Default)]
 pub(super) struct Session {
     /// Whole digests to be sent.

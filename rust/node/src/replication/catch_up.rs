@@ -1,8 +1,5 @@
-//! Chooses the peer from which a joining member takes a snapshot of all counts. spec: rep-15
-//!
-//! A member that has just started knows no counts, and would admit clients that have used up their
-//! quota. It therefore asks one peer, the *source*, for a bulk copy, the *snapshot*. This module
-//! only makes the choice. `transfer` carries the requests, and `snapshot` sends the counts.
+//! Chooses the peer from which a joining member takes a *snapshot*, a bulk copy of all counts.
+//! Without it, the member would admit clients that have used up their quota. spec: rep-15
 //!
 //! Each new peer announces how many counts it holds, its *offer*. The largest offer wins, if it
 //! exceeds what this member has; after a restore from saved state, any non-empty offer qualifies
@@ -13,9 +10,9 @@
 //!
 //! # Phases of a start
 //!
-//! From the [`Progress`] of catching up, the pump (the node's caller, which fills the counter
-//! table) derives four phases. They decide everything that waits for the peers' counts, and each
-//! has a time limit so that a silent peer cannot block a start.
+//! From the [`Progress`] of catching up, the pump derives four phases. They decide everything that
+//! waits for the peers' counts, and each has a time limit so that a silent peer cannot block a
+//! start.
 //!
 //! | Phase | Meaning | Ends at the latest |
 //! |---|---|---|
@@ -60,8 +57,7 @@ pub enum Progress {
 /// Decides which peer to take a snapshot from, one at a time.
 #[derive(Debug, Default)]
 pub(crate) struct CatchUp {
-    /// How many counts each new peer announced, by *link* (the index of the peer), until the offer
-    /// is used or discarded.
+    /// How many counts each new peer announced, by link, until the offer is used or discarded.
     offers: BTreeMap<usize, u64>,
     /// The link from which the running snapshot comes.
     pub(super) source: Option<usize>,

@@ -1,22 +1,15 @@
 //! Holds back non-urgent rows under heavy load, so that more hits share one update.
 //!
-//! A row is this member's count for one key and epoch, and is named by the id of its cell in the
-//! store. It is *urgent* once it has as many unpublished hits as one member may hold back, which is
-//! its share of the rule's *error budget*. Other (*cold*) rows normally wait for a flush within the
-//! heartbeat, 500 ms by default. When so many keys change that the flush comes early, most rows
-//! carry a single hit. Such a flush therefore *defers* the rows of rules that only count. They
-//! reach every member within 1.75 s, or within the heartbeat once this member has no more hits. A
-//! deferred row still becomes urgent as any other does (see `emit`).
-//!
-//! These rows are never deferred:
+//! When so many keys change that the flush of cold rows comes early, most rows carry a single hit.
+//! Such a flush therefore *defers* the rows of rules that only count. They reach every member
+//! within 1.75 s, or within the heartbeat once this member has no more hits. A deferred row still
+//! becomes urgent as any other does (see `emit`). These rows are never deferred:
 //!
 //! - A row whose epoch or interval ends within 1.75 s, and any row while 131,072 are deferred.
 //! - Those of a rule with a pace other than `fast`, a queue, a limit on concurrent requests,
 //!   reserved costs, limits per key or `notify`, or of a rule that a usage export lists. The
 //!   runtime names the other rules with [`Deferred::allow`].
 //! - Any row if the heartbeat is not the default, or with forwarding.
-//!
-//! A cell's `own` is the local count, and `emitted` the count that was last published.
 // defines: rep-27
 
 use std::collections::{BTreeSet, VecDeque};
@@ -176,9 +169,8 @@ impl Deferred {
         }
     }
 
-    /// The origin (counting member) under which a published row is sent. That is normally implied.
-    /// A late row names this member explicitly (`NO_ORIGIN`), which tells the peer that the row was
-    /// deferred.
+    /// The origin under which a published row is sent. That is normally implied. A late row names
+    /// this member explicitly (`NO_ORIGIN`), which tells the peer that the row was deferred.
     pub(super) fn origin_of(&self, id: u32) -> Option<OriginIdx> {
         self.late.contains(id).then_some(NO_ORIGIN)
     }

@@ -1,4 +1,4 @@
-//! Decides when this member's changed counts (rows) are published to its peers.
+//! Decides when this member's changed counts are published to its peers.
 //!
 //! Sending every hit at once would flood the network, and waiting lets the cluster admit too much.
 //! The *error budget* is the fraction of a key's remaining quota that may be unreported in the
@@ -12,8 +12,6 @@
 //! members and 800 hits remaining, the share is 10 hits. It shrinks to 1 as the key nears its
 //! limit.
 //!
-//! # Urgent rows
-//!
 //! A row is *urgent* once its unpublished hits reach the share, and goes out in the next *send
 //! round*. If the urgent rows exceed one frame, those closest to their limit go first.
 //!
@@ -21,30 +19,17 @@
 //! the *floor*. A quiet member saves up to 32 rounds, capped at 50 ms of its packet budget. It
 //! spends them up to eight times as fast, to report a burst while the burst lasts.
 //!
-//! # Cold rows
-//!
 //! All other rows are *cold*, and reach every member within the *heartbeat*, 500 ms by default.
 //! They are flushed together so that they fill frames: 30 ms (at most a quarter heartbeat) before
 //! the oldest is due, or as soon as more than 2,560 are waiting. Such an early flush may defer some
 //! rows (see `deferred`). Rows whose window has ended by the flush are left out, unless the window
 //! is a fixed period, which exports still read.
 //!
-//! # Single hits
-//!
 //! With a small limit the share is always one hit, which would make every request urgent. So a
 //! single unpublished hit still waits for the flush if the error budget is not 0, and the key's
 //! known total plus one hit per member is at most half the limit. It becomes urgent on a second
 //! hit, or when remote counts end that condition. A quiet member sends such hits at once
 //! (*eagerly*), within a budget of 10 frames a second and a burst of 32.
-//!
-//! In the code, a row is a cell of the store, in the epoch group of its limiter and epoch. The
-//! cell's `own` is the local count, and `emitted` the count that was last published. Its flags
-//! `URGENT` and `COLD` say in which queues it waits. The node calls `queue` when a local count
-//! rises, and `emit_due` as time passes.
-//!
-//! Published rows go to the dirty log, from which each peer's connection (link) sends. With
-//! *forwarding* they go instead to a few random peers, which pass them on. A token bucket's usage
-//! is its *debt*, the tokens that are spent and not yet refilled.
 // defines: rep-3, rep-18
 
 use crate::api::LimiterSpec;
@@ -208,7 +193,7 @@ impl Replication {
     }
 
     /// The time until the next round, if a round has just run and saved rounds remain. The driver
-    /// (the loop that calls the node) then collects new hits sooner than usual.
+    /// then collects new hits sooner than usual.
     pub(crate) fn burst_round_in_ns(&self, forwarding: &Forwarding, cx: &Context) -> Option<u64> {
         let now = cx.now.mono_ns;
         let last_ns = self.emit.last_ns?;
@@ -307,7 +292,7 @@ impl Replication {
         if Interval::of(s.epoch).is_some() {
             let cell = cx.cells.cell(id);
             return match hits_between(s.epoch, cell.emitted, cell.own) {
-                // The row is a *checkpoint*, which states a debt and has no hits to gather.
+                // The row is a checkpoint, which has no hits to gather.
                 0 => Urgency::Urgent,
                 hits => urgency(spec, hits.into(), owed, cx.members),
             };
@@ -443,7 +428,6 @@ impl Replication {
                 forwarding.queue_update(group, id, NO_ORIGIN, cx);
             } else {
                 self.log.push(id, cx.now.mono_ns);
-                // `due` caches when each link next has something to send.
                 cx.due.invalidate();
             }
             cx.stats.rows_published += 1;

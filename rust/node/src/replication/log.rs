@@ -1,18 +1,13 @@
 //! The dirty log: a ring buffer of cell ids, in the order in which their counts were published.
 //!
-//! A cell holds one key's counts in one epoch, a fixed interval of time, and a row is this member's
-//! count in it. When a changed row is released for sending (*published*), its cell's id is appended
-//! here. That costs the same however many peers there are, since each peer's link reads the log at
-//! its own pace.
-//!
 //! All links share one log, and each link has its own cursor. The log's size comes from
 //! `Tunables::dirty_log_entries`, which is 2^20 by default. An entry holds no count, so a link
 //! always sends the latest published count. A row that has been published again is sent only from
 //! its latest position.
 //!
 //! Positions are 64-bit numbers that are never reused, so a link can tell that it has fallen behind
-//! the ring. It then resumes at the oldest entry, and sends a list of digests (hashes of its
-//! counts) from which the peer finds the rows that it has missed.
+//! the ring. It then resumes at the oldest entry, and sends a digest list from which the peer finds
+//! the rows that it has missed.
 // defines: rep-5
 
 use super::timestamps::Timestamps;
@@ -52,8 +47,7 @@ impl DirtyLog {
     }
 
     /// Where a new peer's cursor starts. A short log is sent in full, which survives loss better
-    /// than repair does. With a long one, the peer finds what it lacks by comparing digests, and
-    /// requests it (*repair*). spec: rep-12
+    /// than repair does. With a long one, the peer repairs what it lacks. spec: rep-12
     pub(crate) fn start(&self) -> u64 {
         if self.head <= FULL_REPLAY_ENTRIES {
             self.tail()

@@ -1,21 +1,7 @@
 //! Fills a link's frames with what its peer lacks, and queues the content of lost frames again.
 //!
-//! The dirty log lists this member's changed rows by the id of their cell in the store, and each
-//! link reads it with its own cursor.
-//!
-//! A frame is first collected in a [`Plan`], which tracks the space that is left. Each `plan_*`
-//! method adds one kind of content, and advances the link's cursor for it:
-//!
-//! - registers that have changed (resets, flags and tombstones), and denied keys;
-//! - this member's published rows, from the dirty log;
-//! - rows of other members that this member relays, because the peer cannot reach them;
-//! - rows of a snapshot, in whatever space remains.
-//!
 //! Frames are never retransmitted as they were. A loss rewinds a cursor or queues a range of the
 //! log, so the next frame carries the current counts.
-//!
-//! A *digest list* has hashes of this member's counts, from which the peer finds and requests the
-//! rows that it lacks.
 
 use crate::context::Context;
 use crate::denials::DenialLog;
@@ -45,7 +31,6 @@ impl Replication {
         origin: OriginIdx,
         cx: &mut Context,
     ) -> bool {
-        // `due` caches when each link next has something to send.
         cx.due.invalidate();
         let queue = &mut self.streams[to].relay;
         let fits = queue.len() < MAX_RELAY_ROWS;
@@ -257,9 +242,8 @@ impl Replication {
     }
 
     /// Whether a tombstone may be unacknowledged. A snapshot waits for that. It can include an
-    /// *archive*, the merged counts of retired members, which the peer rejects until it has the
-    /// tombstones that retire them. Bans do not matter for that, and a stream of them must not hold
-    /// a snapshot back.
+    /// archive, which the peer rejects until it has the tombstones that retire its origins. Bans do
+    /// not matter for that, and a stream of them must not hold a snapshot back.
     fn lacks_tombstones(&self, link: &Link, registers: &Registers) -> bool {
         !registers.tombstones().is_empty()
             && self.lacks_registers(link, registers.head_before_bans())
@@ -322,8 +306,8 @@ impl Replication {
             }
         }
         let served = stream.snapshot.settle(|seq| link.tx().is_in_flight(seq));
-        // The *status*, in which a member describes itself, tells the peer that its snapshot is
-        // complete. It is also sent again if it was lost.
+        // The status tells the peer that its snapshot is complete. It is also sent again if it was
+        // lost.
         if served || lost.iter().any(|sent| sent.carried.status) {
             link.resend_status();
         }

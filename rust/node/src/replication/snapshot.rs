@@ -1,21 +1,17 @@
-//! Sends this member's published counts and those that it holds of other origins to one peer, for
-//! that peer's catch-up or this member's hand-over. spec: rep-15
-//!
-//! A member that joins requests such a *snapshot*, so that it need not fetch every count by repair.
-//! A member that leaves sends one unasked (a *hand-over*), so that no count is lost with it. Rows
-//! merge by maximum, so the store need not be frozen during the walk.
+//! Sends a snapshot of all counts to one peer, for that peer's catch-up or this member's hand-over.
+//! spec: rep-15
 //!
 //! The sender walks the cell store by id and emits ordinary rows, paced by the link's limit on
-//! frames in flight. Rows of a lost frame are queued again. The cost grows with the counts held,
-//! whatever the number of rules, epochs and origins they belong to.
+//! frames in flight. Rows merge by maximum, so the store need not be frozen during the walk. The
+//! cost grows with the counts held, whatever the number of rules, epochs and origins.
 
 use std::collections::VecDeque;
 
 use crate::store::Cells;
 use crate::store::origins::{NO_ORIGIN, OriginIdx};
 
-/// Rows read ahead and sorted, so that rows of one epoch group (limiter and epoch) and origin share
-/// a section of a frame, and its header.
+/// Rows read ahead and sorted, so that rows of one epoch group and origin share a section of a
+/// frame, and its header.
 const BATCH_ROWS: usize = 2_048;
 
 /// One count: a cell id and an origin, [`NO_ORIGIN`] for this member.
@@ -161,8 +157,8 @@ impl SnapshotSender {
         rows
     }
 
-    /// Starts a running transfer over, because compaction (the merging of retired origins) has
-    /// moved counts between origins, possibly in cells that were read already.
+    /// Starts a running transfer over, because compaction has moved counts between origins,
+    /// possibly in cells that were read already.
     pub(crate) fn rescan(&mut self) {
         if let Some(transfer) = &mut self.transfer {
             transfer.next_id = 0;

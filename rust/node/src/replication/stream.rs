@@ -1,12 +1,5 @@
-//! What one link has sent to its peer, and what it has yet to send.
-//!
-//! A link is the state for one peer, and a row is one count. What must be sent is listed in logs
-//! that all links share, so a link's state is mostly cursors: in the dirty log of this member's
-//! published rows, in the log of registers (replicated settings, such as resets), and in the log of
-//! denied keys. A position in the dirty log is unacknowledged if it is at or after the cursor, in a
-//! frame in flight, or in a lost range that waits to be resent.
-//!
-//! `Tx` is the link's record of its frames in flight, and `head` is the end of the dirty log.
+//! What one link has sent to its peer, and what it has yet to send, as cursors in the logs that all
+//! links share.
 
 use std::collections::VecDeque;
 
@@ -37,8 +30,8 @@ pub(super) struct Stream {
     /// Entries that were skipped because their row was published again later, and whose updates the
     /// peer still lacks. spec: bnd-4
     pub(super) superseded: Superseded,
-    /// Counts of members that cannot reach the peer, to pass on. Each is named by the store's id
-    /// for its key and epoch (a cell), and the member that counted it (an origin).
+    /// Counts of members that cannot reach the peer, to pass on. Each is named by its cell and
+    /// origin.
     pub(super) relay: VecDeque<(u32, OriginIdx)>,
     /// The bulk copy of all counts, for a peer that joins or when this member leaves.
     pub(super) snapshot: SnapshotSender,
@@ -91,8 +84,8 @@ impl Stream {
         self.superseded.clear();
     }
 
-    /// Whether all log entries were sent. Only then can a digest (a hash of this member's published
-    /// counts) in the next frame match what the peer holds. spec: rep-6
+    /// Whether all log entries were sent. Only then can a digest in the next frame match what the
+    /// peer holds. spec: rep-6
     pub(super) fn drained(&self, head: u64) -> bool {
         self.cursor >= head && self.resend.is_empty()
     }

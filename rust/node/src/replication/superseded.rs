@@ -1,17 +1,10 @@
 //! Tracks the age of superseded, unacknowledged updates on one link, for the reported
 //! over-admission bound. spec: bnd-4
 //!
-//! The bound estimates how many hits the cluster may admit beyond a limit, and grows with the age
-//! of the oldest update that a peer lacks. That age is read from the update's position in the dirty
-//! log, the list of this member's published rows.
-//!
 //! A row that is published again before its ack is sent only from its later position in the dirty
 //! log. Until that position is acknowledged, the peer's data is still as old as the earlier one. If
 //! a row at position 3 is skipped because it is now at 7, the link's lag counts from the time of
 //! position 3 until 7 is acknowledged.
-//!
-//! Ages are tracked individually for [`MAX_SUPERSEDED_ROWS`] rows; further rows share one
-//! overestimate.
 
 use crate::frame::Range;
 use crate::limits::MAX_SUPERSEDED_ROWS;

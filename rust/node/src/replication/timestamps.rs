@@ -1,10 +1,8 @@
-//! Approximate ages of the entries of the dirty log, from a bounded number of timestamps.
+//! Approximate ages of the entries of the dirty log, for the reported bound. spec: bnd-4
 //!
-//! The dirty log lists this member's updates in the order of their publication, with 4 bytes for
-//! each. The reported over-admission bound depends on how long the oldest unacknowledged update has
-//! waited, but a timestamp for each entry would triple the size of the log. So only 64 are kept,
-//! and an entry takes the nearest timestamp before it. Older entries have sparser timestamps. An
-//! age is never underestimated, and is overestimated by at most about a factor of two. spec: bnd-4
+//! A timestamp for each entry would triple the size of the log, so only 64 are kept, and an entry
+//! takes the nearest timestamp before it. An age is never underestimated, and is overestimated by
+//! at most about a factor of two.
 
 /// Most timestamps kept. Once there are this many, adding one scans them all.
 const STAMPS_MAX: usize = 64;

@@ -1,18 +1,12 @@
 //! Starts and follows snapshot transfers: catch-up when a member joins, and hand-over when it
-//! leaves.
-//!
-//! A joining member requests a snapshot (a bulk copy) of all counts from the peer that `catch_up`
-//! chooses. The request and its completion travel in the *status*, a message in which a member
-//! describes itself to a peer, and which is resent until it is acknowledged. spec: rep-15
+//! leaves. A request and its completion travel in the status, which is resent until it is
+//! acknowledged. spec: rep-15
 //!
 //! A leaving member must not take counts with it. It publishes its pending rows, and finishes the
-//! snapshots that it is serving. It may also be the last holder of the counts of departed origins
-//! (earlier runs of members). It sends those to its *heir*: the newest peer that is not leaving
-//! too, which is likely to stay longest. It then waits for the acks for half its shutdown time, at
-//! most 5 s, and gives up on a peer after three retransmissions.
-//!
-//! A peer is *caught up* if neither side lacks counts from before the link came up. Counts *can be
-//! shared* with a peer if frames pass in both directions and it hashes keys with the same secret.
+//! snapshots that it is serving. It may also be the last holder of the counts of departed origins.
+//! It sends those to its *heir*: the newest peer that is not leaving too, which is likely to stay
+//! longest. It then waits for the acks for half its shutdown time, at most 5 s, and gives up on a
+//! peer after three retransmissions.
 // defines: rep-17
 
 use gabion_wire::Status;
@@ -44,8 +38,8 @@ impl Replication {
     /// Whether every responsive peer has acknowledged all that a leaving member must pass on.
     ///
     /// That is any snapshot, the rows that were published before the hand-over began, and two kinds
-    /// of *register* (replicated record): tombstones, such as key resets and bans, and the names of
-    /// customers for usage exports.
+    /// of register: tombstones, such as key resets and bans, and the names of customers for usage
+    /// exports.
     pub(crate) fn has_handed_over(
         &self,
         registers: &Registers,
@@ -78,7 +72,6 @@ impl Replication {
         });
         // A new status cancels the request at the old source, and makes it at the new one.
         if catch_up.source != before {
-            // `due` caches when each link next has something to send.
             cx.due.invalidate();
             for link_id in before.into_iter().chain(catch_up.source) {
                 if let Some(link) = membership.link_mut(link_id) {
@@ -108,8 +101,7 @@ impl Replication {
         self.streams[link_id].snapshot.is_running()
     }
 
-    /// Starts all running snapshots over, because compaction (the merging of departed origins) has
-    /// moved counts between origins.
+    /// Starts all running snapshots over, because compaction has moved counts between origins.
     pub(crate) fn rescan_snapshots(&mut self) {
         for stream in &mut self.streams {
             stream.snapshot.rescan();
