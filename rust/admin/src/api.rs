@@ -16,12 +16,11 @@ use serde_json::Value;
 
 use crate::instance::Instance;
 use crate::metrics::Format;
-pub use crate::pages::keys::KEYS_SHOWN;
 use crate::pages::keys::{self, Listing};
 use crate::pages::{explain, history};
 use crate::peers::{Inquiry, NO_KEYS};
 use crate::reader::Reader;
-pub use crate::service::access::{Access, CHALLENGE};
+pub use crate::service::access::Access;
 pub use crate::service::error::ErrorCode;
 pub use crate::service::query::{Descriptor, QUERY_HEADER, QUERY_IN_HEADER, parse_descriptor};
 pub use crate::service::routes::INDEX;
@@ -63,7 +62,7 @@ pub fn headers(request: &Request, response: &Response) -> Vec<(&'static str, &'s
 pub fn question(admin: &impl Admin, request: &Request) -> Option<Asked> {
     let (question, inquiry) = match request.read_route()? {
         Route::Keys => (
-            keys::question(admin, request, KEYS_SHOWN)?,
+            keys::question(admin, request, keys::KEYS_SHOWN)?,
             Inquiry::Networks,
         ),
         Route::ConsoleState => {

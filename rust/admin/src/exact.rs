@@ -6,7 +6,7 @@ use gabion_node::ownership::rank;
 use gabion_rule::{Key, RuleIdx, RuleTable};
 use serde_json::{Value, json};
 
-pub use crate::exact::snapshot::{ExactReport, LimiterReport, OwnerReport};
+pub(crate) use crate::exact::snapshot::{ExactReport, LimiterReport, OwnerReport};
 pub use crate::exact::snapshot::{decisions, json};
 use crate::instance::Instance;
 use crate::reply::{self, Explained, ExplainedRule};

@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 use crate::reply::{Answer, AppliedRule, ExplainedDescriptor, ExplainedRule, SkippedRule};
 
 /// The most rules that are listed as not applying to one descriptor.
-pub const MISSES_MAX: usize = 1_000;
+const MISSES_MAX: usize = 1_000;
 
 /// A request after [`gabion_pipeline::Batch::preview`].
-pub struct Explanation<'a> {
+pub(crate) struct Explanation<'a> {
     /// The active rules.
     pub rules: &'a RuleTable,
     /// The request's domain.
@@ -41,7 +41,7 @@ fn lossy(bytes: &[u8]) -> String {
 
 impl Explanation<'_> {
     /// The whole explanation, from each [`Explanation::descriptor`] and the adapter's response.
-    pub fn json<'h>(
+    pub(crate) fn json<'h>(
         &self,
         descriptors: impl Iterator<Item = Value>,
         denied: bool,
@@ -62,7 +62,7 @@ impl Explanation<'_> {
 
     /// Each rule of the domain against the descriptor at position `at`. `otherwise` is the reason
     /// given for a rule that matches and was not selected.
-    pub fn descriptor(&self, at: usize, entries: &[Entry<'_>], otherwise: &str) -> Value {
+    pub(crate) fn descriptor(&self, at: usize, entries: &[Entry<'_>], otherwise: &str) -> Value {
         let mut rules = Vec::new();
         let mut missed = 0_usize;
         let misses = self.rules.explain(self.domain, entries);

@@ -22,7 +22,8 @@ use gabion_pipeline::stats::{RuleCounts, Tally};
 use gabion_rule::denied::Scope;
 use gabion_rule::policy::FlagSpec;
 use gabion_rule::{
-    CounterIdentity, Mode, OverrideUnit, Pace, Rule, RuleIdx, RuleTable, Share, own_limits,
+    ClusterTime, CounterIdentity, Mode, OverrideUnit, Pace, Rule, RuleIdx, RuleTable, Share,
+    own_limits,
 };
 use gabion_table::denied::DeniedKeys;
 use gabion_table::{Mem, Table, TableStats};
@@ -32,7 +33,7 @@ use serde_json::Value;
 use crate::slots::Usage;
 
 /// The maximum number of table rows that one request scans to count live keys.
-pub const ROWS_PER_PAGE: u64 = 2 << 20;
+pub(crate) const ROWS_PER_PAGE: u64 = 2 << 20;
 /// The name under which the limit overrides of one unit are reported.
 pub fn override_name(unit: OverrideUnit) -> String {
     format!("override:{}", unit.word())
@@ -59,8 +60,8 @@ pub trait Instance {
         &[]
     }
 
-    /// Cluster time, in nanoseconds since 1970.
-    fn now_ns(&self) -> u64;
+    /// The present cluster time.
+    fn now(&self) -> ClusterTime;
 
     /// The state that is not specific to one rule.
     fn summary(&self) -> Summary;
@@ -327,24 +328,24 @@ impl<'a, M: Mem> Limit<'a, M> {
     }
 
     /// Whether counting its keys requires a table scan. An idle rule needs none.
-    pub(crate) fn needs_scan(&self, now_ns: u64) -> bool {
+    pub(crate) fn needs_scan(&self, now: ClusterTime) -> bool {
         let table = self.state.table;
         // The table knows without a scan when a rule has no rows, and then reports its whole
         // capacity as examined, even with a budget of 0.
-        table.is_some_and(|(table, at)| table.occupancy(at, now_ns, 0).looked_at < self.capacity())
+        table.is_some_and(|(table, at)| table.occupancy(at, now, 0).looked_at < self.capacity())
     }
 
     /// How many rows each of `limits` may scan for one request. The limits that need a scan share
     /// `ROWS_PER_PAGE` equally, so more rules do not make the page scan more.
-    pub(crate) fn scan_budget(limits: impl Iterator<Item = Self>, now_ns: u64) -> u64 {
-        let busy = limits.filter(|limit| limit.needs_scan(now_ns));
+    pub(crate) fn scan_budget(limits: impl Iterator<Item = Self>, now: ClusterTime) -> u64 {
+        let busy = limits.filter(|limit| limit.needs_scan(now));
         ROWS_PER_PAGE / (busy.count() as u64).max(1)
     }
 
     /// Its keys with unexpired hits, estimated from a scan of about `rows_max` rows.
-    pub(crate) fn live_keys(&self, now_ns: u64, rows_max: u64) -> u64 {
+    pub(crate) fn live_keys(&self, now: ClusterTime, rows_max: u64) -> u64 {
         let table = self.state.table;
-        table.map_or(0, |(table, at)| table.live_keys(at, now_ns, rows_max))
+        table.map_or(0, |(table, at)| table.live_keys(at, now, rows_max))
     }
 }
 

@@ -17,7 +17,7 @@ use gabion_pipeline::lifecycle::Plans;
 use gabion_rule::denied::Scope;
 use gabion_rule::own_limits::rows::{self, Tally};
 use gabion_rule::policy::yaml::nearest;
-use gabion_rule::{Key, Rule, own_limits};
+use gabion_rule::{ClusterTime, Key, Rule, own_limits};
 use gabion_table::Mem;
 
 use crate::instance::{Instance, Limit};
@@ -77,17 +77,17 @@ pub(crate) fn used(
     slots: Option<&Usage>,
     key: Key,
     scale: Option<u32>,
-    now_ns: u64,
+    now: ClusterTime,
 ) -> Option<u64> {
     let (table, at) = limit.state.table?;
-    if let Some(plans) = plans_of(limit, key, scale, now_ns) {
+    if let Some(plans) = plans_of(limit, key, scale, now) {
         return Some(plans.used(|row| held(slots, row)));
     }
     // Counts have 32 bits, so a rule with a huge limit counts in units of several hits. A key with
     // a small limit under such a rule has a further, fine row, which counts single hits.
     let unit = limit.rule.map_or(1, Rule::unit);
     let held = held(slots, key) * u64::from(unit) + held(slots, Tally::Fine.key(key));
-    Some(rows::used(&table.rows_at(at, now_ns), key, unit).saturating_add(held))
+    Some(rows::used(&table.rows_at(at, now), key, unit).saturating_add(held))
 }
 
 /// What requests in flight hold of one row, in that row's units.
@@ -104,19 +104,19 @@ pub(crate) fn plans_of<'l, M: Mem>(
     limit: &Limit<'l, M>,
     key: Key,
     scale: Option<u32>,
-    now_ns: u64,
+    now: ClusterTime,
 ) -> Option<Plans<'l, M>> {
     let (table, at) = limit.state.table?;
     let rule = limit.rule.filter(|rule| own_limits::is_scaled(rule))?;
     // 0 and `u32::MAX` are no scales: they stand for the rule's own limit and for no limit.
     let mut scale = scale.filter(|scale| (1..u32::MAX).contains(scale));
     if scale.is_none() {
-        table.each_plan(at, key, now_ns, &mut |plan, _| {
+        table.each_plan(at, key, now, &mut |plan, _| {
             scale = Some(scale.map_or(plan.scale, |least| least.min(plan.scale)));
         });
     }
     let scale = scale.unwrap_or_else(|| own_limits::default_scale(rule));
-    Some(Plans::find(table, at, key, scale, now_ns))
+    Some(Plans::find(table, at, key, scale, now))
 }
 
 /// Builds a key's entry in a list, with its present usage and limit from the table.
@@ -143,13 +143,7 @@ pub(crate) fn item<A: Admin>(
         reason: known.reason.clone(),
         // `scope` is set for a denied or banned key, and records whether that was in a dry run.
         dry_run: known.scope.is_some_and(Scope::is_dry_run),
-        used: used(
-            limit,
-            slots.as_ref(),
-            known.key,
-            quota.scale,
-            admin.now_ns(),
-        ),
+        used: used(limit, slots.as_ref(), known.key, quota.scale, admin.now()),
         limit: quota.most,
     }
 }

@@ -24,9 +24,8 @@ use prometheus_client::encoding::DescriptorEncoder;
 
 use crate::exact::ExactReport;
 use crate::instance::{Instance, Limit, State, Summary};
-pub use label::{LABEL_BYTES, label, values_label};
+pub use label::label;
 pub use page::Page;
-pub use rules::{RULE_COUNTERS, RuleCounter};
 
 /// The label value of the series shared by all rules that lack their own.
 pub const OTHERS: &str = "(others)";
@@ -42,7 +41,7 @@ pub enum Format {
 
 impl Format {
     /// The format that an `Accept` header asks for.
-    pub fn accepted_by(header: &str) -> Self {
+    pub(crate) fn accepted_by(header: &str) -> Self {
         if header.contains("application/openmetrics-text") {
             Format::OpenMetrics
         } else {
@@ -256,8 +255,8 @@ fn samples(samples: Option<&Samples>) -> Section {
     let buckets: Vec<(f64, u64)> = bounds.zip(counts).collect();
     let every = samples.map_or(0, |samples| samples.every);
     let keys = samples.and_then(|samples| samples.keys.as_ref());
-    let now_ns = gabion_driver::monotonic_ns();
-    let (dropped, held) = keys.map_or((0, 0), |keys| (keys.dropped(), keys.held(now_ns) as u64));
+    let mono = gabion_driver::monotonic_now();
+    let (dropped, held) = keys.map_or((0, 0), |keys| (keys.dropped(), keys.held(mono) as u64));
     Box::new(move |page| {
         page.histogram(
             "gabion_decision_duration_seconds",

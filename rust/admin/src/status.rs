@@ -90,7 +90,7 @@ pub(crate) fn snapshot_for(
     };
     let others = json!({
         // This is a string because JavaScript's numbers cannot hold it exactly.
-        "cluster_time_ns": instance.now_ns().to_string(),
+        "cluster_time_ns": instance.now().as_nanos().to_string(),
         "config": {
             "rules": count,
             "rules_fingerprint": format!("{:016x}", instance.rules().fingerprint()),

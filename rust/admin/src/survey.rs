@@ -50,7 +50,7 @@ pub fn reporter(
     let sketches = samples.keys.as_ref()?.share();
     let hasher = hasher.clone();
     Some(Arc::new(Box::new(move |question| {
-        let busiest = sketches.busiest(question, &private, gabion_driver::monotonic_ns());
+        let busiest = sketches.busiest(question, &private, gabion_driver::monotonic_now());
         let keys = busiest.into_iter().map(|busy| BusyKey {
             counters: busy.counters,
             generation: busy.generation,
@@ -195,7 +195,7 @@ mod tests {
             };
             let keys = samples.keys.as_ref().unwrap();
             let text = || Text::from(&text(n)).unwrap();
-            keys.record(&sample, gabion_driver::monotonic_ns(), text);
+            keys.record(&sample, gabion_driver::monotonic_now(), text);
         }
         samples
     }

@@ -20,7 +20,7 @@ use gabion_rule::attributes::Derivation;
 use gabion_rule::lists::list_of;
 use gabion_rule::manual::Kind;
 use gabion_rule::own_limits::{self, OwnLimit, rows};
-use gabion_rule::{Key, Rule};
+use gabion_rule::{ClusterTime, Key, Rule};
 
 use super::keys::{plans_of, used};
 use crate::instance::Limit;
@@ -80,11 +80,15 @@ fn value_of(admin: &impl Admin, rule: &Rule, given: &[Entry<'_>]) -> Option<Stri
 }
 
 /// A key's hits in the previous period, after refunds.
-fn used_before(limit: &Limit<'_, impl gabion_table::Mem>, key: Key, now_ns: u64) -> Option<u64> {
+fn used_before(
+    limit: &Limit<'_, impl gabion_table::Mem>,
+    key: Key,
+    now: ClusterTime,
+) -> Option<u64> {
     let (table, at) = limit.state.table?;
     let unit = limit.rule.map_or(1, Rule::unit);
     Some(rows::used(
-        &|row| table.read_previous(at, row, now_ns),
+        &|row| table.read_previous(at, row, now),
         key,
         unit,
     ))
@@ -94,7 +98,7 @@ fn used_before(limit: &Limit<'_, impl gabion_table::Mem>, key: Key, now_ns: u64)
 pub(crate) struct Meters<'a, A> {
     admin: &'a A,
     slots: Option<Usage>,
-    now_ns: u64,
+    now: ClusterTime,
     reader: Reader,
     period: Period,
 }
@@ -104,7 +108,7 @@ impl<'a, A: Admin> Meters<'a, A> {
         Meters {
             admin,
             slots: admin.slots(),
-            now_ns: admin.now_ns(),
+            now: admin.now(),
             reader,
             period: Period::Current,
         }
@@ -120,13 +124,13 @@ impl<'a, A: Admin> Meters<'a, A> {
         // This `plan` is the rule's algorithm. `plans` are the key's rows under a token bucket with
         // tiers, one for each tier, and `source` is the row that has its present debt.
         let plan = table.plan(at)?;
-        let plans = plans_of(limit, key, scale, self.now_ns);
-        let reading = table.read(at, plans.map_or(key, |plans| plans.source()), self.now_ns);
+        let plans = plans_of(limit, key, scale, self.now);
+        let reading = table.read(at, plans.map_or(key, |plans| plans.source()), self.now);
         match plan.as_bucket() {
             Some(bucket) => Some(bucket.drain_ns(&reading, 0)),
             // A key without hits has nothing that expires, so the end of the current interval is
             // shown.
-            None if reading.used == 0 => Some(Plan::epoch_rest_ns(plan, self.now_ns)),
+            None if reading.used == 0 => Some(Plan::epoch_rest_ns(plan, self.now)),
             None => Some(reading.reset_ns),
         }
     }
@@ -134,8 +138,8 @@ impl<'a, A: Admin> Meters<'a, A> {
     /// A key's usage in the period. `scale` is what one hit costs under a token bucket with tiers.
     fn used(&self, limit: &Limit<'_, A::Mem>, key: Key, scale: Option<u32>) -> u64 {
         let used = match self.period {
-            Period::Current => used(limit, self.slots.as_ref(), key, scale, self.now_ns),
-            Period::Previous => used_before(limit, key, self.now_ns),
+            Period::Current => used(limit, self.slots.as_ref(), key, scale, self.now),
+            Period::Previous => used_before(limit, key, self.now),
         };
         used.unwrap_or(0)
     }
@@ -144,7 +148,7 @@ impl<'a, A: Admin> Meters<'a, A> {
     pub(crate) fn row(&self, limit: &Limit<'_, A::Mem>, key: Key, given: &[Entry<'_>]) -> KeyUsage {
         let own = limit_of(self.admin, limit, given);
         let quota = own.and_then(Quota::of);
-        let now_ms = self.now_ns / 1_000_000;
+        let now_ms = self.now.as_millis();
         let manual = limit
             .denied_keys()
             .and_then(|keys| keys.manual(key, now_ms));
@@ -154,7 +158,7 @@ impl<'a, A: Admin> Meters<'a, A> {
         };
         let scale = quota.and_then(|quota| quota.scale);
         let used = self.used(limit, key, scale);
-        let span = self.period.span_ns(limit, self.now_ns);
+        let span = self.period.span(limit, self.now);
         let reset_ns = self.reset_ns(limit, key, scale);
         KeyUsage {
             key: self.key_text(key, given),
@@ -168,7 +172,7 @@ impl<'a, A: Admin> Meters<'a, A> {
             unlimited: own == Some(OwnLimit::Unlimited),
             remaining: quota.map(|quota| quota.most.saturating_sub(used)),
             reset_s: reset_ns.map(|ns| ns.div_ceil(SECOND_NS)),
-            reset_unix_s: reset_ns.map(|ns| (self.now_ns + ns).div_ceil(SECOND_NS)),
+            reset_unix_s: reset_ns.map(|ns| (self.now + ns).as_nanos().div_ceil(SECOND_NS)),
             period_start: span.as_ref().and_then(|span| period::text_of(span.start)),
             period_end: span.and_then(|span| period::text_of(span.end)),
         }
@@ -215,7 +219,7 @@ impl<'a, A: Admin> Meters<'a, A> {
         };
         let mut gaps = self.gaps();
         for counter in target.counters(self.admin, &listed)? {
-            if !self.period.applies_to(&counter.limit, self.now_ns) {
+            if !self.period.applies_to(&counter.limit, self.now) {
                 continue;
             }
             gaps.of_loading(self.admin, &counter.limit);
@@ -245,7 +249,7 @@ impl<'a, A: Admin> Meters<'a, A> {
     }
 
     fn gaps(&self) -> Gaps {
-        Gaps::new(self.admin.summary(), self.period, self.now_ns)
+        Gaps::new(self.admin.summary(), self.period, self.now)
     }
 }
 

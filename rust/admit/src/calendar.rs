@@ -1,5 +1,6 @@
 //! Calendar months in UTC, numbered from January 1970, as the epochs of a window.
 
+use gabion_rule::ClusterTime;
 use gabion_rule::limits::CALENDAR_MONTH_NS;
 
 const DAY_NS: u64 = 86_400_000_000_000;
@@ -9,7 +10,7 @@ const DAYS_TO_1970: u64 = 719_468;
 pub(crate) const LONGEST_NS: u64 = 31 * DAY_NS;
 
 /// When a month starts.
-pub(crate) fn start_ns(month: u64) -> u64 {
+pub(crate) fn start(month: u64) -> ClusterTime {
     // Years start in March here, which puts the leap day last.
     let from_march = month + 1970 * 12 - 2;
     let year = from_march / 12;
@@ -18,24 +19,24 @@ pub(crate) fn start_ns(month: u64) -> u64 {
     // From March, every five months have 153 days. This gives 0, 31, 61, 92, 122, 153, 184, ...
     let days_into_year = (153 * month + 2) / 5;
     let days = year * 365 + leap_days + days_into_year;
-    (days - DAYS_TO_1970).saturating_mul(DAY_NS)
+    ClusterTime::from_nanos((days - DAYS_TO_1970).saturating_mul(DAY_NS))
 }
 
-/// The month of `now_ns`, and the offset into it. The window arithmetic assumes that all epochs
+/// The month of `now`, and the offset into it. The window arithmetic assumes that all epochs
 /// have one length, so offsets are shifted until every month ends at [`LONGEST_NS`]: a month of 30
 /// days starts at an offset of one day.
 #[cold]
-pub(crate) fn split(now_ns: u64) -> (u64, u64) {
+pub(crate) fn split(now: ClusterTime) -> (u64, u64) {
     // `CALENDAR_MONTH_NS` is the mean length of a month, and month n starts within four days of n
     // times that length. So rounding gives either the current month or the next one.
-    let nearest = now_ns.saturating_add(CALENDAR_MONTH_NS / 2) / CALENDAR_MONTH_NS;
-    let month = if now_ns < start_ns(nearest) {
+    let nearest = now.as_nanos().saturating_add(CALENDAR_MONTH_NS / 2) / CALENDAR_MONTH_NS;
+    let month = if now < start(nearest) {
         nearest - 1
     } else {
         nearest
     };
-    // The rest is at least 1 ns, even where `start_ns` saturates at the end of the clock's range.
-    let rest_ns = start_ns(month + 1).saturating_sub(now_ns).max(1);
+    // The rest is at least 1 ns, even where `start` saturates at the end of the clock's range.
+    let rest_ns = start(month + 1).nanos_since(now).max(1);
     (month, LONGEST_NS - rest_ns)
 }
 
@@ -48,7 +49,8 @@ mod tests {
     #[test]
     fn every_month_of_four_centuries_is_one_epoch() {
         let window = WindowPlan::new(5, CALENDAR_MONTH_NS, CALENDAR_MONTH_NS, Sliding::Live);
-        let (plan, mut start) = (Plan::Window(window), 0);
+        let plan = Plan::Window(window);
+        let mut start = ClusterTime::ZERO;
         for epoch in 0..4_800 {
             let year = 1970 + epoch / 12;
             let days = match epoch % 12 + 1 {
@@ -64,7 +66,7 @@ mod tests {
                 assert_eq!(window.wait_ns(&[5], into, 1), end - now);
                 assert_eq!(window.unknown_ns(start + 1, now), Some(end - now));
                 // Replication numbers epochs by division: this one is neither future nor expired.
-                let replicated = now / plan.epoch_ns();
+                let replicated = now.as_nanos() / plan.epoch_ns();
                 assert!(epoch <= replicated + 1);
                 assert!(replicated < epoch + u64::from(plan.live_epochs()));
             }

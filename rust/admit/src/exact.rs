@@ -4,7 +4,7 @@
 //! The adapter suspends a request and submits a [`Claim`] for each counter. The gossip thread asks
 //! the key's owner and returns a [`Ruling`]. After a grant, the adapter reports an [`Ending`].
 
-use gabion_rule::Key;
+use gabion_rule::{ClusterTime, Key};
 
 use crate::{Reading, Verdict};
 
@@ -93,10 +93,10 @@ pub enum Lapse {
 pub enum Ending {
     /// Its hits were not charged.
     Unused,
-    /// They were charged to the local table at this cluster time, in nanoseconds.
-    Charged(u64),
+    /// They were charged to the local table at this time.
+    Charged(ClusterTime),
     /// As [`Ending::Charged`], for a reservation whose real cost was this many hits.
-    Settled(u64, u32),
+    Settled(ClusterTime, u32),
     /// The request was admitted under [`Hold::Report`], so its grant stays until the report.
     Running,
 }

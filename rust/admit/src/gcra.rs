@@ -10,6 +10,8 @@
 //! happened, and each member recomputes the debt from those times.
 // defines: adm-10
 
+use gabion_rule::ClusterTime;
+
 use crate::Reading;
 use crate::divide::{Divisor, clamp_u32, clamp_u64, low};
 use crate::limits::{
@@ -35,7 +37,7 @@ pub struct GcraPlan {
     slack_ticks: u64,
     /// How far costs that are already spent may take the debt past the depth.
     overdraft_ticks: u64,
-    /// now in ticks = now_ns * to_ticks >> to_ticks_shift. The factor is rounded up.
+    /// ticks = ns * to_ticks >> to_ticks_shift. The factor is rounded up.
     to_ticks: u64,
     to_ticks_shift: u32,
     /// ns = ticks * to_ns >> to_ns_shift. The factor and the result are rounded up.
@@ -90,7 +92,7 @@ impl GcraPlan {
         };
         // The table stores a TAT in 46 bits. The depth and the overdraft are each below 2^42 ticks,
         // so this bound keeps the maximum debt below 2^44.
-        plan.slack_ticks = plan.ticks(REMOTE_SLACK_NS).clamp(1, 1 << 43);
+        plan.slack_ticks = plan.ticks_in(REMOTE_SLACK_NS).clamp(1, 1 << 43);
         plan
     }
 
@@ -110,7 +112,7 @@ impl GcraPlan {
     pub fn with_backlog(self, backlog_ns: u64) -> GcraPlan {
         let most = u64::from(u32::MAX) << self.tick_shift;
         GcraPlan {
-            overdraft_ticks: self.ticks(backlog_ns).clamp(self.overdraft_ticks, most),
+            overdraft_ticks: self.ticks_in(backlog_ns).clamp(self.overdraft_ticks, most),
             ..self
         }
     }
@@ -252,17 +254,23 @@ impl GcraPlan {
         self.depth_ticks + self.overdraft_ticks + self.slack_ticks
     }
 
-    /// Epoch of `now_ns`, and the ns since it began.
+    /// Epoch of `now`, and the ns since it began.
     #[inline(always)]
-    pub fn split(&self, now_ns: u64) -> (u64, u64) {
-        self.epochs.divide(now_ns)
+    pub fn split(&self, now: ClusterTime) -> (u64, u64) {
+        self.epochs.divide(now.as_nanos())
     }
 
-    /// The rule's clock at `now_ns`, modulo 2^64. It is monotonic, and runs fast by less than one
+    /// The rule's clock at `now`, modulo 2^64. It is monotonic, and runs fast by less than one
     /// part in 2^62. spec: adm-12
     #[inline]
-    pub fn ticks(&self, now_ns: u64) -> u64 {
-        low((u128::from(now_ns) * u128::from(self.to_ticks)) >> self.to_ticks_shift)
+    pub fn ticks(&self, now: ClusterTime) -> u64 {
+        self.ticks_in(now.as_nanos())
+    }
+
+    /// The ticks that pass in a length of time, rounded down, modulo 2^64.
+    #[inline]
+    pub fn ticks_in(&self, length_ns: u64) -> u64 {
+        low((u128::from(length_ns) * u128::from(self.to_ticks)) >> self.to_ticks_shift)
     }
 
     /// Nanoseconds in which `ticks` drain, rounded up.

@@ -142,7 +142,7 @@ pub fn headers<E>(
     shown: &Shown,
     send: &mut Send<'_, E>,
 ) -> Result<(), E> {
-    full_headers(families, rule, (shown, shown.reading.limit.into()), send)
+    full_headers(families, rule, shown, shown.reading.limit.into(), send)
 }
 
 /// As [`headers`], with the limit before it was saturated to 32 bits.
@@ -153,13 +153,14 @@ pub fn headers<E>(
 pub fn full_headers<E>(
     families: Families,
     rule: &RuleText,
-    (shown, full): (&Shown, u64),
+    shown: &Shown,
+    full_limit: u64,
     send: &mut Send<'_, E>,
 ) -> Result<(), E> {
     let mut digits = [itoa::Buffer::new(); 4];
     let [limit, left, reset, window] = &mut digits;
-    let limit = limit.format(full);
-    let left = left.format(shown.remaining_of(full));
+    let limit = limit.format(full_limit);
+    let left = left.format(shown.remaining_of(full_limit));
     let reset = reset.format(shown.reset_s());
     if families.x {
         send("X-RateLimit-Limit", limit.as_bytes())?;

@@ -73,7 +73,11 @@ impl Pacing {
 mod tests {
     use super::*;
     use crate::WindowPlan;
-    use gabion_rule::Sliding;
+    use gabion_rule::{ClusterTime, Sliding};
+
+    fn at(ns: u64) -> ClusterTime {
+        ClusterTime::from_nanos(ns)
+    }
 
     #[test]
     fn strict_shares_never_add_up_to_more_than_the_limit() {
@@ -102,13 +106,13 @@ mod tests {
         ];
         for (born_ns, now_ns, unknown) in cases {
             assert_eq!(
-                fixed.unknown_ns(born_ns, now_ns),
+                fixed.unknown_ns(at(born_ns), at(now_ns)),
                 unknown,
                 "{born_ns} {now_ns}"
             );
         }
         let sliding = WindowPlan::new(10, 100, 25, Sliding::Strict);
-        assert_eq!(sliding.unknown_ns(201, 230), Some(95));
-        assert_eq!(sliding.unknown_ns(201, 325), None);
+        assert_eq!(sliding.unknown_ns(at(201), at(230)), Some(95));
+        assert_eq!(sliding.unknown_ns(at(201), at(325)), None);
     }
 }

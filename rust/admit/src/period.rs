@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use gabion_rule::ClusterTime;
 use gabion_rule::limits::CALENDAR_MONTH_NS;
 
 use crate::limits::SECOND_NS;
@@ -42,31 +43,31 @@ impl Periods {
     }
 
     /// The number of the period that has this time.
-    pub fn at(self, now_ns: u64) -> u64 {
+    pub fn at(self, now: ClusterTime) -> u64 {
         if self.length_ns == CALENDAR_MONTH_NS {
-            let (month, _) = calendar::split(now_ns);
+            let (month, _) = calendar::split(now);
             return month;
         }
-        now_ns / self.length_ns
+        now.as_nanos() / self.length_ns
     }
 
     /// When a period starts and ends.
-    pub fn span_ns(self, period: u64) -> Range<u64> {
-        self.start_ns(period)..self.start_ns(period.saturating_add(1))
+    pub fn span(self, period: u64) -> Range<ClusterTime> {
+        self.start(period)..self.start(period.saturating_add(1))
     }
 
     /// When the counts of a period are dropped: at the end of the next period.
-    pub fn kept_until_ns(self, period: u64) -> u64 {
-        self.start_ns(period.saturating_add(2))
+    pub fn kept_until(self, period: u64) -> ClusterTime {
+        self.start(period.saturating_add(2))
     }
 
-    fn start_ns(self, period: u64) -> u64 {
+    fn start(self, period: u64) -> ClusterTime {
         let mean_ns = period.saturating_mul(self.length_ns);
         // A peer can send any number, and the calendar arithmetic would overflow on a huge one.
         if self.length_ns == CALENDAR_MONTH_NS && mean_ns < u64::MAX {
-            return calendar::start_ns(period);
+            return calendar::start(period);
         }
-        mean_ns
+        ClusterTime::from_nanos(mean_ns)
     }
 }
 
@@ -164,10 +165,14 @@ mod tests {
     use crate::{GcraPlan, WindowPlan};
     use gabion_rule::Sliding;
 
+    fn second(seconds: u64) -> ClusterTime {
+        ClusterTime::from_nanos(seconds * SECOND_NS)
+    }
+
     #[test]
     fn a_period_is_an_epoch_of_its_plan_and_is_kept_through_the_next() {
         // 2028-02-29T12:00:00Z
-        let now_ns = 1_835_438_400 * SECOND_NS;
+        let now = second(1_835_438_400);
         for (window_ns, start_s, end_s, kept_s) in [
             (DAY_NS, 1_835_395_200, 1_835_481_600, 1_835_568_000),
             (
@@ -179,14 +184,11 @@ mod tests {
         ] {
             let plan = Plan::fixed_window(5, window_ns);
             let periods = Periods::of(&plan).unwrap();
-            let period = periods.at(now_ns);
-            assert_eq!(period, plan.epoch_of(now_ns));
-            assert_eq!(
-                periods.span_ns(period),
-                start_s * SECOND_NS..end_s * SECOND_NS
-            );
-            assert_eq!(periods.kept_until_ns(period), kept_s * SECOND_NS);
-            assert_eq!(periods.kept_until_ns(u64::MAX), u64::MAX);
+            let period = periods.at(now);
+            assert_eq!(period, plan.epoch_of(now));
+            assert_eq!(periods.span(period), second(start_s)..second(end_s));
+            assert_eq!(periods.kept_until(period), second(kept_s));
+            assert_eq!(periods.kept_until(u64::MAX), ClusterTime::MAX);
         }
         let sliding = Plan::Window(WindowPlan::new(5, DAY_NS, DAY_NS / 4, Sliding::Live));
         let bucket = Plan::Gcra(GcraPlan::new(5, DAY_NS, 5, DAY_NS));

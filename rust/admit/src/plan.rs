@@ -2,7 +2,7 @@
 //! variants, so they need not know which algorithm a rule has.
 
 use crate::{GcraPlan, Pacing, WindowPlan};
-use gabion_rule::{Algorithm, Sliding};
+use gabion_rule::{Algorithm, ClusterTime, Sliding};
 
 /// Numbers precomputed from an [`Algorithm`], so that a decision is a handful of integer
 /// operations.
@@ -128,14 +128,14 @@ impl Plan {
         }
     }
 
-    /// The epoch that `now_ns` is in. *Epochs* are equal intervals of cluster time, numbered from
+    /// The epoch that `now` is in. *Epochs* are equal intervals of cluster time, numbered from
     /// 1970. A window's epoch is one of its buckets, and a token bucket uses epochs only for
     /// replication.
     #[inline]
-    pub fn epoch_of(&self, now_ns: u64) -> u64 {
+    pub fn epoch_of(&self, now: ClusterTime) -> u64 {
         let (epoch, _) = match self {
-            Plan::Window(w) => w.split(now_ns),
-            Plan::Gcra(g) => g.split(now_ns),
+            Plan::Window(w) => w.split(now),
+            Plan::Gcra(g) => g.split(now),
         };
         epoch
     }
@@ -165,16 +165,16 @@ impl Plan {
         }
     }
 
-    /// ns from `now_ns` to the end of its epoch; at least 1.
+    /// ns from `now` to the end of its epoch; at least 1.
     #[inline]
-    pub fn epoch_rest_ns(&self, now_ns: u64) -> u64 {
+    pub fn epoch_rest_ns(&self, now: ClusterTime) -> u64 {
         match self {
             Plan::Window(w) => {
-                let (_, into_ns) = w.split(now_ns);
+                let (_, into_ns) = w.split(now);
                 w.bucket_ns - into_ns
             }
             Plan::Gcra(g) => {
-                let (_, into_ns) = g.split(now_ns);
+                let (_, into_ns) = g.split(now);
                 g.epoch_ns() - into_ns
             }
         }

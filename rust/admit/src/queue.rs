@@ -3,8 +3,8 @@
 //! Queues reuse the protocol of `pace: exact`. The adapter adds a [`Queueing`] to its claims, and
 //! the reading of the [`Ruling`] encodes the [`Exit`]. A request's *turn* is the owner's grant.
 
-use gabion_rule::Key;
 use gabion_rule::queue::{Queue, Tenant};
+use gabion_rule::{ClusterTime, Key, Monotonic};
 
 use crate::exact::{Claim, Ruling};
 use crate::{Plan, Reading, Verdict};
@@ -30,8 +30,8 @@ pub struct Place {
 pub struct Queueing {
     /// The queue of each claim, or `None` for a claim without one. At least one claim has a queue.
     pub places: Vec<Option<Place>>,
-    /// When the request arrived, in monotonic time. It sets the order, and the deadlines.
-    pub arrived_ns: u64,
+    /// When the request arrived. It sets the order, and the deadlines.
+    pub arrived_at: Monotonic,
     /// Whether it has waited in these queues before, and was given back to its adapter, for example
     /// after a reload. It then joins as a waiter at once, so that requests that return together
     /// keep their order.
@@ -44,10 +44,10 @@ pub struct Queueing {
 
 impl Queueing {
     /// How much longer the request can wait in any of its queues.
-    pub fn time_left_ns(&self, mono_ns: u64) -> u64 {
+    pub fn time_left_ns(&self, now: Monotonic) -> u64 {
         let places = self.places.iter().flatten();
         let longest_ns = places.map(|place| place.queue.timeout_ns).max();
-        (self.arrived_ns + longest_ns.unwrap_or(0)).saturating_sub(mono_ns)
+        (self.arrived_at + longest_ns.unwrap_or(0)).nanos_since(now)
     }
 }
 
@@ -108,7 +108,7 @@ pub fn accrual_ns(
     plan: &Plan,
     reading: &Reading,
     hits: u64,
-    now_ns: u64,
+    now: ClusterTime,
     wait_ns: impl FnOnce(u32) -> u64,
 ) -> u64 {
     let short = hits.saturating_sub(reading.remaining.into());
@@ -133,7 +133,7 @@ pub fn accrual_ns(
         // Under a limit of 10, the first 10 hits that do not fit wait for this window's end, and
         // the next 10 for one more window.
         let later_ns = ((short - 1) / limit).saturating_mul(window.window_ns);
-        return plan.epoch_rest_ns(now_ns).saturating_add(later_ns);
+        return plan.epoch_rest_ns(now).saturating_add(later_ns);
     }
     // A sliding window. Under a limit of 10, hit 23 is admitted when hit 13 has left the window,
     // and hit 13 when hit 3 has. So the wait is that of 3 hits, plus twice the time for which a hit

@@ -3,13 +3,17 @@
 
 use crate::limits::{REMOTE_SLACK_NS, SECOND_NS};
 use crate::*;
-use gabion_rule::{Algorithm, Sliding};
+use gabion_rule::{Algorithm, ClusterTime, Sliding};
 use proptest::prelude::*;
 
 const S: u64 = SECOND_NS;
 const DAY: u64 = 86_400 * S;
 /// A present-day time that is not a round number.
-const T0: u64 = 1_796_000_000 * S + 123_456_789;
+const T0: ClusterTime = at(1_796_000_000 * S + 123_456_789);
+
+const fn at(ns: u64) -> ClusterTime {
+    ClusterTime::from_nanos(ns)
+}
 
 fn bucket(hits: u64, per_ns: u64, burst: u32) -> GcraPlan {
     GcraPlan::new(hits, per_ns, burst, 64 * S)
@@ -22,17 +26,17 @@ struct Load {
 }
 
 impl Load {
-    fn new(plan: GcraPlan, now: u64) -> Load {
+    fn new(plan: GcraPlan, now: ClusterTime) -> Load {
         Load {
             plan,
             tat: plan.ticks(now),
         }
     }
-    fn debt(&self, now: u64) -> u64 {
+    fn debt(&self, now: ClusterTime) -> u64 {
         self.plan
             .debt(self.tat.wrapping_sub(self.plan.ticks(now)) as i64)
     }
-    fn hit(&mut self, now: u64, hits: u32) -> Result<(), u64> {
+    fn hit(&mut self, now: ClusterTime, hits: u32) -> Result<(), u64> {
         match self.plan.admit(self.debt(now), hits) {
             Ok(after) => {
                 self.tat = self.plan.ticks(now).wrapping_add(after);
@@ -41,7 +45,7 @@ impl Load {
             Err(refusal) => Err(self.plan.wait_ns(refusal)),
         }
     }
-    fn drain(&mut self, now: u64) -> u32 {
+    fn drain(&mut self, now: ClusterTime) -> u32 {
         (0..).take_while(|_| self.hit(now, 1).is_ok()).count() as u32
     }
 }
@@ -115,8 +119,8 @@ fn rates_at_the_edges_are_exact_to_a_thousandth() {
 #[test]
 fn three_per_second_never_doubles() {
     let mut load = Load::new(bucket(3, S, 3), T0);
-    let times: Vec<u64> = (0..600).map(|i| T0 + i * S / 10).collect();
-    let passed: Vec<u64> = times
+    let times: Vec<ClusterTime> = (0..600).map(|i| T0 + i * S / 10).collect();
+    let passed: Vec<ClusterTime> = times
         .into_iter()
         .filter(|&now| load.hit(now, 1).is_ok())
         .collect();
@@ -192,11 +196,11 @@ fn plans_report_their_live_epochs() {
     assert_eq!(plan(64 * S, S, Sliding::Weighted).live_epochs(), 65);
     let p = plan(60 * S, 7 * S, Sliding::Live);
     assert_eq!(
-        (p.limit(), p.epoch_ns(), p.epoch_of(70 * S - 1)),
+        (p.limit(), p.epoch_ns(), p.epoch_of(at(70 * S - 1))),
         (9, 7 * S, 9)
     );
     assert_eq!(
-        (p.epoch_rest_ns(70 * S - 1), p.epoch_rest_ns(70 * S)),
+        (p.epoch_rest_ns(at(70 * S - 1)), p.epoch_rest_ns(at(70 * S))),
         (1, 7 * S)
     );
     let g = Plan::new(&Algorithm::TokenBucket {
@@ -205,12 +209,15 @@ fn plans_report_their_live_epochs() {
         burst: 3,
         epoch_ns: 4 * S,
     });
-    assert_eq!((g.live_epochs(), g.limit(), g.epoch_of(9 * S)), (2, 3, 2));
-    assert_eq!(g.epoch_rest_ns(9 * S), 3 * S);
+    assert_eq!(
+        (g.live_epochs(), g.limit(), g.epoch_of(at(9 * S))),
+        (2, 3, 2)
+    );
+    assert_eq!(g.epoch_rest_ns(at(9 * S)), 3 * S);
     // More buckets than the bound: coarser ones.
     assert_eq!(plan(640 * S, S, Sliding::Live).epoch_ns(), 10 * S);
     // Invalid values are read as the smallest valid ones.
-    assert_eq!(plan(0, 0, Sliding::Live).epoch_of(5), 5);
+    assert_eq!(plan(0, 0, Sliding::Live).epoch_of(at(5)), 5);
     GcraPlan::new(0, 0, 0, 0);
     GcraPlan::new(u64::MAX, 1, u32::MAX, 1);
     GcraPlan::new(1, u64::MAX, u32::MAX, u64::MAX);
@@ -237,7 +244,8 @@ fn the_oldest_bucket_fades_when_weighted() {
 fn wait_by_trial(w: &WindowPlan, by_age: &[u64], into: u64, hits: u32) -> u64 {
     for wait in 1.. {
         let at = into + wait;
-        let (steps, into) = ((at / w.bucket_ns) as usize, at % w.bucket_ns);
+        let steps = (at / w.bucket_ns) as usize;
+        let into = at % w.bucket_ns;
         let mut ages = vec![0u64; steps];
         ages.extend_from_slice(by_age);
         if w.fits(w.sum(&ages, into), hits) {
@@ -288,7 +296,7 @@ proptest! {
         prop_assert_eq!(u128::from(r.remaining), u128::from(limit).saturating_sub(exact));
         prop_assert!(r.remaining <= r.limit && r.reset_ns <= w.bucket_ns);
         prop_assert!(w.wait_ns(&counts, into, hits) >= 1);
-        prop_assert_eq!(w.split(now), (now / w.bucket_ns, now % w.bucket_ns));
+        prop_assert_eq!(w.split(at(now)), (now / w.bucket_ns, now % w.bucket_ns));
     }
 
     #[test]
@@ -301,10 +309,12 @@ proptest! {
         // m / 2^s is the rate, rounded up by less than one in 2^62.
         let exact_over = u128::from(hits) << g.tick_shift();
         prop_assert!(m >= 1 << 62);
-        let (m, per_wide) = (u128::from(m), u128::from(per));
+        let m = u128::from(m);
+        let per_wide = u128::from(per);
         // exact_over / per <= m / 2^s < exact_over / per * (1 + 2^-62), without overflow: compare
         // m * per with exact_over * 2^s through quotient and rest.
-        let (q, r) = (exact_over / per_wide, exact_over % per_wide);
+        let q = exact_over / per_wide;
+        let r = exact_over % per_wide;
         let mut floor = q;
         let mut rest = r;
         for _ in 0..s {
@@ -316,7 +326,7 @@ proptest! {
         prop_assert!(m == up || 2 * m >= up && m <= up, "{} {}", m, up);
         // Never backwards, never slow: k emission intervals drain at least k hits.
         let later = now + ahead;
-        let moved = g.ticks(later).wrapping_sub(g.ticks(now));
+        let moved = g.ticks(at(later)).wrapping_sub(g.ticks(at(now)));
         let due = u128::from(ahead) * exact_over / per_wide;
         if due < 1 << 63 {
             prop_assert!(u128::from(moved) >= due && u128::from(moved) <= due + 2 + (due >> 30));
@@ -342,7 +352,7 @@ proptest! {
                 let wait = g.wait_ns(r);
                 prop_assert!(wait >= 1);
                 if wait < 1 << 61 {
-                    let drained = g.ticks(now + wait).wrapping_sub(g.ticks(now));
+                    let drained = g.ticks(at(now + wait)).wrapping_sub(g.ticks(at(now)));
                     prop_assert!(drained >= r.wait_ticks, "{} {}", drained, r.wait_ticks);
                 }
             }

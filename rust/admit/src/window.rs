@@ -14,8 +14,8 @@
 use crate::divide::{Divisor, clamp_u32, clamp_u64};
 use crate::limits::BUCKETS_MAX;
 use crate::{Pacing, Reading, calendar};
-use gabion_rule::Sliding;
 use gabion_rule::limits::CALENDAR_MONTH_NS;
+use gabion_rule::{ClusterTime, Sliding};
 
 /// A window with precomputed constants. Counts are indexed by *age*: 0 is the current epoch, 1 the
 /// one before, and so on. Only ages 0..=`closed` count.
@@ -82,7 +82,7 @@ impl WindowPlan {
     }
 
     /// The same window with another pacing.
-    pub fn with_pacing(self, pacing: Pacing) -> WindowPlan {
+    pub(crate) fn with_pacing(self, pacing: Pacing) -> WindowPlan {
         WindowPlan { pacing, ..self }
     }
 
@@ -115,39 +115,38 @@ impl WindowPlan {
         self.window_ns == CALENDAR_MONTH_NS
     }
 
-    /// Epoch of `now_ns`, and the ns since it began. A calendar month of less than 31 days starts
+    /// Epoch of `now`, and the ns since it began. A calendar month of less than 31 days starts
     /// above 0, so that every epoch ends at `bucket_ns`: April starts at one day.
     #[inline]
-    pub fn split(&self, now_ns: u64) -> (u64, u64) {
+    pub fn split(&self, now: ClusterTime) -> (u64, u64) {
         if self.is_calendar() {
-            return calendar::split(now_ns);
+            return calendar::split(now);
         }
-        self.split_evenly(now_ns)
+        self.split_evenly(now)
     }
 
     /// [`WindowPlan::split`] for a window that is known not to be a calendar month.
     #[inline]
-    pub fn split_evenly(&self, now_ns: u64) -> (u64, u64) {
-        self.divisor.divide(now_ns)
+    pub fn split_evenly(&self, now: ClusterTime) -> (u64, u64) {
+        self.divisor.divide(now.as_nanos())
     }
 
-    /// Nanoseconds until every counted epoch began at or after `born_ns`, when the counters were
+    /// Nanoseconds until every counted epoch began at or after `born_at`, when the counters were
     /// created; `None` if that is so already.
     ///
     /// Until then, hits from before a restart may be missing, so a rule with `pace: strict` admits
     /// nothing. Counters of a fixed minute that were created at 0:20 are complete from 1:00.
     /// spec: pace-7
     #[inline]
-    pub fn unknown_ns(&self, born_ns: u64, now_ns: u64) -> Option<u64> {
-        let (epoch, into_ns) = self.split(now_ns);
-        // The epoch after that of `born_ns - 1`, so that counters which were created exactly at the
+    pub fn unknown_ns(&self, born_at: ClusterTime, now: ClusterTime) -> Option<u64> {
+        let (epoch, into_ns) = self.split(now);
+        // The epoch after that of `born_at - 1`, so that counters which were created exactly at the
         // start of an epoch have all of that epoch.
-        let first_whole_epoch = match born_ns.checked_sub(1) {
-            Some(before_ns) => {
-                let (epoch_before, _) = self.split(before_ns);
-                epoch_before + 1
-            }
-            None => 0,
+        let first_whole_epoch = if born_at == ClusterTime::ZERO {
+            0
+        } else {
+            let (epoch_before, _) = self.split(born_at - 1);
+            epoch_before + 1
         };
         // The oldest counted epoch is `closed` epochs before the current one.
         let known_from = first_whole_epoch + u64::from(self.closed);

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use gabion_admit::{Pacing, WindowPlan};
-use gabion_rule::Sliding;
+use gabion_rule::{ClusterTime, Sliding};
 
 const BUCKET_NS: u64 = 100;
 const TICK_NS: u64 = 50;
@@ -27,7 +27,7 @@ enum Bug {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Member {
-    born_ns: Option<u64>,
+    born_at: Option<ClusterTime>,
     /// Local hits by epoch, since the last restart.
     own: Vec<u32>,
     /// The remote hits that it has received for the counted epochs.
@@ -37,7 +37,7 @@ struct Member {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct World {
-    now_ns: u64,
+    now: ClusterTime,
     members: Vec<Member>,
     /// Hits admitted by all members, by epoch.
     truth: Vec<u32>,
@@ -61,13 +61,13 @@ impl Model {
     fn start(&self, members: usize) -> World {
         let epochs = usize::try_from(self.ticks * TICK_NS / BUCKET_NS + 1).unwrap();
         let member = Member {
-            born_ns: None,
+            born_at: None,
             own: vec![0; epochs],
             heard: 0,
             restarts: 0,
         };
         World {
-            now_ns: 0,
+            now: ClusterTime::ZERO,
             members: vec![member; members],
             truth: vec![0; epochs],
         }
@@ -76,9 +76,10 @@ impl Model {
     /// One request at one member. The first request after a restart records the start time.
     fn hit(&self, world: &World, ordinal: usize) -> World {
         let mut next = world.clone();
-        let (now_ns, member) = (world.now_ns, &mut next.members[ordinal]);
-        let born_ns = *member.born_ns.get_or_insert(now_ns + 1);
-        let (epoch, _) = self.plan.split(now_ns);
+        let now = world.now;
+        let member = &mut next.members[ordinal];
+        let born_at = *member.born_at.get_or_insert(now + 1);
+        let (epoch, _) = self.plan.split(now);
         let mut ordinal_number = u32::try_from(ordinal).unwrap();
         if self.bug == Bug::SurplusPart {
             ordinal_number %= self.parts;
@@ -89,7 +90,7 @@ impl Model {
             Bug::NoPart => part = self.plan.limit,
             _ => {}
         }
-        let knows = self.plan.unknown_ns(born_ns, now_ns).is_none() || self.bug == Bug::NoWait;
+        let knows = self.plan.unknown_ns(born_at, now).is_none() || self.bug == Bug::NoWait;
         let own: u32 = member.own[self.counting(epoch)].iter().sum();
         let fits = self.plan.fits(u64::from(own + member.heard), 1);
         if knows && own < part && fits {
@@ -102,7 +103,7 @@ impl Model {
 
     fn after(&self, world: &World) -> Vec<World> {
         let mut all = Vec::new();
-        let (epoch, _) = self.plan.split(world.now_ns);
+        let (epoch, _) = self.plan.split(world.now);
         for ordinal in 0..world.members.len() {
             all.push(self.hit(world, ordinal));
             let own: u32 = world.members[ordinal].own[self.counting(epoch)]
@@ -116,17 +117,17 @@ impl Model {
             if world.members[ordinal].restarts < self.restarts {
                 let mut again = world.clone();
                 let fresh = &mut again.members[ordinal];
-                fresh.born_ns = None;
+                fresh.born_at = None;
                 fresh.own.iter_mut().for_each(|count| *count = 0);
                 fresh.heard = 0;
                 fresh.restarts += 1;
                 all.push(again);
             }
         }
-        if world.now_ns < self.ticks * TICK_NS {
+        if world.now.as_nanos() < self.ticks * TICK_NS {
             let mut later = world.clone();
-            later.now_ns += TICK_NS;
-            let (after, _) = self.plan.split(later.now_ns);
+            later.now += TICK_NS;
+            let (after, _) = self.plan.split(later.now);
             if after != epoch {
                 // Remote hits of expired epochs are dropped; keeping them would only deny more.
                 later.members.iter_mut().for_each(|m| m.heard = 0);
@@ -140,9 +141,10 @@ impl Model {
     fn explore(&self, members: usize) -> (u32, usize) {
         let start = self.start(members);
         let mut seen = BTreeSet::from([start.clone()]);
-        let (mut open, mut worst) = (vec![start], 0);
+        let mut open = vec![start];
+        let mut worst = 0;
         while let Some(world) = open.pop() {
-            let (epoch, _) = self.plan.split(world.now_ns);
+            let (epoch, _) = self.plan.split(world.now);
             worst = worst.max(world.truth[self.counting(epoch)].iter().sum());
             for next in self.after(&world) {
                 if seen.insert(next.clone()) {

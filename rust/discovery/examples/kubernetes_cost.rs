@@ -100,7 +100,8 @@ fn serve(endpoints: u64) -> std::io::Result<()> {
         std::process::exit(0);
     });
     for stream in listener.incoming() {
-        let (stream, list) = (stream?, list.clone());
+        let stream = stream?;
+        let list = list.clone();
         // The thread ends when its client disconnects.
         std::thread::spawn(move || answer(stream, &list));
     }
@@ -185,12 +186,13 @@ fn discover(server: &str, endpoints: u64, seconds: u64) -> Result<(u64, f64), St
             return Err(format!("{} peers instead of {endpoints}", set.len()));
         }
         let first = began.elapsed();
-        let (ran_ns, since) = (ran_ns()?, Instant::now());
+        let ran_before_ns = ran_ns()?;
+        let since = Instant::now();
         let rest = tokio::time::timeout(Duration::from_secs(seconds), peers.next()).await;
         if rest.is_ok() {
             return Err("a set came though nothing changed".to_owned());
         }
-        let ran = self::ran_ns()? - ran_ns;
+        let ran = ran_ns()? - ran_before_ns;
         Ok((first, ran as f64 / since.elapsed().as_nanos() as f64))
     })?;
     let bytes = peak_bytes()?.saturating_sub(before);

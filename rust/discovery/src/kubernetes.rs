@@ -58,10 +58,10 @@ const KINDS: [&str; 14] = [
 /// What to watch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Watched {
-    /// The namespaces; empty means the member's own. At most [`crate::limits::MAX_NAMESPACES`].
+    /// The namespaces; empty means the member's own. At most 64.
     pub namespaces: Vec<String>,
     /// The Services; empty means all that have the port. A Service without a namespace is looked
-    /// for in every watched namespace. At most [`crate::limits::MAX_SERVICES`].
+    /// for in every watched namespace. At most 256.
     pub services: Vec<ServiceName>,
     /// The gossip port.
     pub port: GossipPort,

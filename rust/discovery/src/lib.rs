@@ -27,7 +27,8 @@ mod file;
 mod health;
 #[cfg(feature = "kubernetes")]
 pub mod kubernetes;
-pub mod limits;
+#[cfg_attr(not(feature = "kubernetes"), allow(dead_code))]
+mod limits;
 mod listed;
 mod merged;
 mod own;

@@ -111,6 +111,8 @@ impl Batch {
 
 #[cfg(test)]
 mod tests {
+    use gabion_rule::Monotonic;
+
     use super::*;
     use crate::DriverStats;
     use crate::port::Port;
@@ -119,12 +121,10 @@ mod tests {
     #[tokio::test]
     async fn bursts_of_any_size_arrive_whole_and_long_datagrams_are_cut() {
         let sender = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        let (mut port, mut stats, mut inbox) = (
-            Port::new("127.0.0.1:0".parse().unwrap()),
-            DriverStats::default(),
-            Inbox::new(),
-        );
-        port.ensure(0, &mut UdpBinder, &mut stats);
+        let mut port = Port::new("127.0.0.1:0".parse().unwrap());
+        let mut stats = DriverStats::default();
+        let mut inbox = Inbox::new();
+        port.ensure(Monotonic::ZERO, &mut UdpBinder, &mut stats);
         for burst in [1, BATCH_FRAMES, 2 * BATCH_FRAMES + 1] {
             for n in 0..burst {
                 sender
@@ -155,9 +155,10 @@ mod tests {
         let good = receiver.local_addr().unwrap();
         // The kernel refuses to send to port 0.
         let bad = SocketAddr::new(good.ip(), 0);
-        let (mut port, mut stats, mut batch) =
-            (Port::new(bad), DriverStats::default(), Batch::new());
-        port.ensure(0, &mut UdpBinder, &mut stats);
+        let mut port = Port::new(bad);
+        let mut stats = DriverStats::default();
+        let mut batch = Batch::new();
+        port.ensure(Monotonic::ZERO, &mut UdpBinder, &mut stats);
         let mut frames = [(good, 1), (good, 2), (bad, 3), (good, 4)].into_iter();
         assert!(batch.fill(|_| frames.next()));
         while !batch.is_empty() {

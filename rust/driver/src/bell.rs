@@ -11,7 +11,7 @@ use std::sync::Arc;
 use gabion_pipeline::idle::Idle;
 use tokio::net::unix::pipe::Receiver;
 
-use crate::clock::monotonic_ns;
+use crate::clock::monotonic_now;
 use crate::wake::HitWaker;
 
 /// The pipe and the shared record of requests. It is made before a fork, so that all processes
@@ -42,7 +42,7 @@ impl Bell {
     /// end of a request can also change counts, when it frees a slot or is charged its cost.
     #[inline(always)]
     pub fn note_request(&self) {
-        if self.idle.note_request(monotonic_ns) {
+        if self.idle.note_request(monotonic_now) {
             self.ring();
         }
     }
@@ -73,6 +73,7 @@ mod tests {
     use futures_util::FutureExt as _;
     use gabion_pipeline::idle::{Plan, Rest};
     use gabion_pipeline::wake::PollSchedule;
+    use gabion_rule::Monotonic;
 
     use super::*;
 
@@ -84,12 +85,12 @@ mod tests {
         tokio::task::yield_now().await;
         let mut rest = Rest::default();
         let plan = Plan {
-            now_ns: 0,
+            now: Monotonic::ZERO,
             longest_ns: u64::MAX,
-            deadline_ns: None,
+            deadline: None,
         };
-        let sleep = PollSchedule::default().sleep(0, 0, 0, None);
-        rest.start_poll(waker.idle().unwrap(), 0);
+        let sleep = PollSchedule::default().sleep(Monotonic::ZERO, 0, 0, None);
+        rest.start_poll(waker.idle().unwrap(), Monotonic::ZERO);
         rest.begin(waker.idle().unwrap(), sleep, plan);
         assert!(rest.is_resting() && waker.roused().now_or_never().is_none());
         bell.note_request();

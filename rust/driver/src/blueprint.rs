@@ -11,7 +11,7 @@ use gabion_rule::ControlCommand;
 use gabion_table::SubSpec;
 use gabion_wire::KeyRing;
 
-use crate::clock::{ClusterClock, monotonic_ns};
+use crate::clock::{ClusterClock, monotonic_now};
 use crate::commands::ControlConfig;
 use crate::entropy::Entropy;
 use crate::memory::size_pump;
@@ -137,7 +137,7 @@ impl Blueprint {
 
     /// A new node in the current session.
     pub(crate) fn node(&self) -> Node {
-        let mut node = Node::new(self.node_config(), monotonic_ns());
+        let mut node = Node::new(self.node_config(), monotonic_now());
         // Under `pace: strict` each member has a configured ordinal, which selects its share of the
         // limit. The node announces it, so that a duplicate is reported.
         node.set_ordinal(
@@ -183,7 +183,7 @@ impl Blueprint {
             session: self.session(),
             local_addr: None,
             rules: self.names.clone(),
-            stands_in_for: None,
+            fallback_for: None,
             socket_buffers: (0, 0),
             discovered: None,
             sources: Vec::new(),
@@ -195,7 +195,7 @@ impl Blueprint {
             pump_stats: Default::default(),
             stats: DriverStats::default(),
             clock_correction_ns: 0,
-            taken_mono_ns: monotonic_ns(),
+            taken_at: monotonic_now(),
             running: true,
         }
     }

@@ -7,6 +7,7 @@
 
 use gabion_node::Node;
 use gabion_pump::Counters;
+use gabion_rule::Monotonic;
 use gabion_rule::attributes::Attributes;
 use gabion_rule::lists::revision;
 
@@ -18,12 +19,12 @@ pub(crate) struct Changes {
     /// The revisions at the last comparison: of flags and resets, of manual bans and exemptions,
     /// and of lookups.
     seen: Option<[u64; 3]>,
-    due_ns: u64,
+    due_at: Monotonic,
 }
 
 impl Changes {
-    pub(crate) fn is_due(&self, mono_ns: u64) -> bool {
-        mono_ns >= self.due_ns
+    pub(crate) fn is_due(&self, mono: Monotonic) -> bool {
+        mono >= self.due_at
     }
 
     /// Returns whether anything has changed since the last call. The first call returns false.
@@ -32,11 +33,11 @@ impl Changes {
         node: &Node,
         table: &impl Counters,
         attributes: &Attributes,
-        mono_ns: u64,
+        mono: Monotonic,
     ) -> bool {
-        self.due_ns = mono_ns + EVERY_NS;
-        let by_hand = table.denied_keys().map_or(0, |keys| keys.manual_changes());
-        let present = [node.commands_head(), by_hand, revision(attributes)];
+        self.due_at = mono + EVERY_NS;
+        let manual = table.denied_keys().map_or(0, |keys| keys.manual_changes());
+        let present = [node.commands_head(), manual, revision(attributes)];
         let before = self.seen.replace(present);
         before.is_some_and(|before| before != present)
     }
@@ -47,7 +48,7 @@ mod tests {
     use gabion_node::{Config, Input, Now, Tunables};
     use gabion_rule::denied::{Dated, Scope};
     use gabion_rule::manual::{Kind, Manual, Topic};
-    use gabion_rule::{Key, Share};
+    use gabion_rule::{ClusterTime, Key, Share};
     use gabion_table::Table;
     use gabion_wire::{FormerKey, KeyReset, Origin, Retirement, Tombstone};
 
@@ -57,8 +58,8 @@ mod tests {
     const NOW_MS: u64 = 1_800_000_000_000;
     const LATER_MS: u64 = NOW_MS + 60_000;
     const NOW: Now = Now {
-        mono_ns: 1,
-        cluster_ns: NOW_MS * 1_000_000,
+        mono: Monotonic::from_nanos(1),
+        cluster: ClusterTime::from_nanos(NOW_MS * 1_000_000),
     };
     const KEY: Key = Key { a: 7, b: 9 };
 
@@ -76,10 +77,11 @@ mod tests {
             limiters: vec![limiter],
             tunables: Tunables::default(),
         };
-        let mut node = Node::new(config, 0);
+        let mut node = Node::new(config, Monotonic::ZERO);
         node.handle(Input::Tick, NOW);
         let mut changes = Changes::default();
-        let mut look = |node: &Node| changes.look(node, &table, &Attributes::default(), 0);
+        let mut look =
+            |node: &Node| changes.look(node, &table, &Attributes::default(), Monotonic::ZERO);
         assert!(!look(&node));
         let before = node.control_head();
         change(&mut node);
@@ -101,8 +103,9 @@ mod tests {
             until_ms: LATER_MS,
         });
         assert!(recalls(|node| node.merge_tombstones(&[reset])));
-        let (scope, term) = (Scope::new(1, 0), Dated::new(NOW_MS, 60));
-        assert!(recalls(|node| node.publish_ban((scope, KEY), term)));
+        let scope = Scope::new(1, 0);
+        let term = Dated::new(NOW_MS, 60);
+        assert!(recalls(|node| node.publish_ban(scope, KEY, term)));
         let exemption = Manual {
             topic: Topic::Key,
             kind: Kind::Exemption,

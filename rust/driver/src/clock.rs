@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use gabion_node::Now;
 use gabion_node::limits::DECAY_MAX_PPM;
+use gabion_rule::{ClusterTime, Monotonic};
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
 use crate::limits::SLEW_PPM;
@@ -17,14 +18,14 @@ use crate::limits::SLEW_PPM;
 /// Readings of two clocks further apart than this are not compared.
 const READING_MAX_NS: u64 = 500_000;
 
-/// Monotonic time in nanoseconds, the same for every process of this host since its boot.
+/// Reads the host's monotonic clock.
 #[inline]
-pub fn monotonic_ns() -> u64 {
-    nanoseconds(clock_gettime(ClockId::Monotonic))
+pub fn monotonic_now() -> Monotonic {
+    Monotonic::from_nanos(nanoseconds(clock_gettime(ClockId::Monotonic)))
 }
 
 /// Wall-clock time in nanoseconds since 1970; 0 if the clock is set earlier.
-pub fn wall_clock_ns() -> u64 {
+pub(crate) fn wall_clock_ns() -> u64 {
     nanoseconds(clock_gettime(ClockId::Realtime))
 }
 
@@ -56,7 +57,7 @@ impl ClusterClock {
         let wall_ns = wall_clock_ns().saturating_add(ahead_ns);
         Self {
             host_ahead_ns: ahead_ns,
-            ..Self::with_offset(difference_ns(wall_ns, monotonic_ns()))
+            ..Self::with_offset(difference_ns(wall_ns, monotonic_now().as_nanos()))
         }
     }
 
@@ -68,16 +69,16 @@ impl ClusterClock {
         }
     }
 
-    /// Cluster time in nanoseconds since 1970.
+    /// The present cluster time.
     #[inline]
-    pub fn now_ns(&self) -> u64 {
-        self.at(monotonic_ns())
+    pub fn now(&self) -> ClusterTime {
+        self.at(monotonic_now())
     }
 
     /// Cluster time at a given monotonic time.
     #[inline]
-    pub fn at(&self, mono_ns: u64) -> u64 {
-        mono_ns.saturating_add_signed(self.offset_ns())
+    pub fn at(&self, mono: Monotonic) -> ClusterTime {
+        ClusterTime::from_nanos(mono.as_nanos()).saturating_add_signed(self.offset_ns())
     }
 
     /// What is added to monotonic time, in nanoseconds.
@@ -90,13 +91,13 @@ impl ClusterClock {
     /// The host's wall clock and the other clocks at one moment; `None` when the thread was
     /// preempted between the readings.
     pub(crate) fn read_host(&self) -> Option<(u64, Now)> {
-        let mono_ns = monotonic_ns();
+        let mono = monotonic_now();
         let host_ns = wall_clock_ns().saturating_add(self.host_ahead_ns);
         let now = Now {
-            mono_ns,
-            cluster_ns: self.at(mono_ns),
+            mono,
+            cluster: self.at(mono),
         };
-        (monotonic_ns() - mono_ns < READING_MAX_NS).then_some((host_ns, now))
+        (monotonic_now() - mono < READING_MAX_NS).then_some((host_ns, now))
     }
 
     /// Sets the offset. Only this clock's driver may call it.
@@ -120,28 +121,28 @@ pub(crate) struct Steering {
     target_ns: i64,
     /// The offset in use, which moves towards `target_ns`.
     current_ns: i64,
-    /// The monotonic time up to which slewing has been applied.
-    moved_at_mono_ns: u64,
+    /// The time up to which slewing has been applied.
+    moved_at: Monotonic,
     /// The rate of slewing, in parts per million of the time that passes.
     slew_ppm: u64,
 }
 
 impl Steering {
     /// Starts at `offset_ns`, which corrections are relative to.
-    pub(crate) fn new(offset_ns: i64, mono_ns: u64) -> Self {
+    pub(crate) fn new(offset_ns: i64, mono: Monotonic) -> Self {
         Self {
             base_ns: offset_ns,
             target_ns: offset_ns,
             current_ns: offset_ns,
-            moved_at_mono_ns: mono_ns,
+            moved_at: mono,
             slew_ppm: SLEW_PPM,
         }
     }
 
     /// Takes the node's whole correction since the start, which replaces the previous one. With
     /// `step` it applies at once.
-    pub(crate) fn correct(&mut self, correction_ns: i64, step: bool, mono_ns: u64) {
-        self.advance(mono_ns);
+    pub(crate) fn correct(&mut self, correction_ns: i64, step: bool, mono: Monotonic) {
+        self.advance(mono);
         self.target_ns = self.base_ns.saturating_add(correction_ns);
         if step {
             self.current_ns = self.target_ns;
@@ -154,13 +155,13 @@ impl Steering {
     }
 
     /// Moves towards the target for the time that passed; returns the offset to use now.
-    pub(crate) fn advance(&mut self, mono_ns: u64) -> i64 {
-        let passed_ns = mono_ns.saturating_sub(self.moved_at_mono_ns);
+    pub(crate) fn advance(&mut self, mono: Monotonic) -> i64 {
+        let passed_ns = mono.nanos_since(self.moved_at);
         let most_ns = passed_ns.saturating_mul(self.slew_ppm) / 1_000_000;
         if most_ns == 0 && self.current_ns != self.target_ns {
             return self.current_ns; // less than a nanosecond so far; let time accumulate
         }
-        self.moved_at_mono_ns = self.moved_at_mono_ns.max(mono_ns);
+        self.moved_at = self.moved_at.max(mono);
         let most_ns = i64::try_from(most_ns).unwrap_or(i64::MAX);
         let missing_ns = self.target_ns.saturating_sub(self.current_ns);
         self.current_ns = self
@@ -176,42 +177,47 @@ mod tests {
 
     const SECOND_NS: u64 = 1_000_000_000;
 
+    fn at(ns: u64) -> Monotonic {
+        Monotonic::from_nanos(ns)
+    }
+
     #[test]
     fn a_fresh_clock_agrees_with_the_wall_clock() {
         for ahead_ns in [0, 3_600 * SECOND_NS] {
             // The two clocks are read one after the other, so the result lies between these.
-            let (wall_ns, mono_ns) = (wall_clock_ns(), monotonic_ns());
+            let wall_ns = wall_clock_ns();
+            let mono = monotonic_now();
             let clock = ClusterClock::ahead_of_wall_clock(ahead_ns);
-            assert!(clock.now_ns() >= wall_ns + ahead_ns);
-            assert!(clock.at(mono_ns) <= wall_clock_ns() + ahead_ns);
+            assert!(clock.now().as_nanos() >= wall_ns + ahead_ns);
+            assert!(clock.at(mono).as_nanos() <= wall_clock_ns() + ahead_ns);
         }
     }
 
     #[test]
     fn a_step_is_taken_at_once() {
-        let mut steering = Steering::new(1_000, 0);
-        steering.correct(-20_000_000_000, true, 5);
-        assert_eq!(steering.advance(5), 1_000 - 20_000_000_000);
+        let mut steering = Steering::new(1_000, at(0));
+        steering.correct(-20_000_000_000, true, at(5));
+        assert_eq!(steering.advance(at(5)), 1_000 - 20_000_000_000);
     }
 
     #[test]
     fn slewing_runs_at_500_ppm_and_stops_at_the_target() {
-        let mut steering = Steering::new(0, 0);
-        steering.correct(1_000_000, false, 0); // one millisecond late: takes two seconds
-        assert_eq!(steering.advance(SECOND_NS), 500_000);
-        assert_eq!(steering.advance(2 * SECOND_NS), 1_000_000);
-        assert_eq!(steering.advance(9 * SECOND_NS), 1_000_000);
-        steering.correct(0, false, 9 * SECOND_NS);
-        assert_eq!(steering.advance(10 * SECOND_NS), 500_000);
+        let mut steering = Steering::new(0, at(0));
+        steering.correct(1_000_000, false, at(0)); // one millisecond late: takes two seconds
+        assert_eq!(steering.advance(at(SECOND_NS)), 500_000);
+        assert_eq!(steering.advance(at(2 * SECOND_NS)), 1_000_000);
+        assert_eq!(steering.advance(at(9 * SECOND_NS)), 1_000_000);
+        steering.correct(0, false, at(9 * SECOND_NS));
+        assert_eq!(steering.advance(at(10 * SECOND_NS)), 500_000);
     }
 
     #[test]
     fn cluster_time_never_runs_backwards_while_it_is_slewed() {
-        let mut steering = Steering::new(0, 0);
-        steering.correct(-50_000_000, false, 0);
+        let mut steering = Steering::new(0, at(0));
+        steering.correct(-50_000_000, false, at(0));
         let mut last = 0;
         for mono_ns in (0..SECOND_NS).step_by(1_234_567) {
-            let now = mono_ns.saturating_add_signed(steering.advance(mono_ns));
+            let now = mono_ns.saturating_add_signed(steering.advance(at(mono_ns)));
             assert!(now >= last, "went back from {last} to {now}");
             last = now;
         }
@@ -219,27 +225,31 @@ mod tests {
 
     #[test]
     fn slewing_keeps_up_with_a_decay_of_one_percent() {
-        let mut steering = Steering::new(0, 0);
+        let mut steering = Steering::new(0, at(0));
         for second in 0..100 {
-            steering.correct(-10_000_000 * (second + 1), false, second as u64 * SECOND_NS);
+            steering.correct(
+                -10_000_000 * (second + 1),
+                false,
+                at(second as u64 * SECOND_NS),
+            );
         }
-        assert!((-1_000_000_000..-985_000_000).contains(&steering.advance(100 * SECOND_NS)));
+        assert!((-1_000_000_000..-985_000_000).contains(&steering.advance(at(100 * SECOND_NS))));
     }
 
     #[test]
     fn a_correction_is_absolute_and_not_added_up() {
-        let mut steering = Steering::new(7, 0);
-        steering.correct(100, true, 0);
-        steering.correct(100, true, 0);
-        assert_eq!(steering.advance(0), 107);
+        let mut steering = Steering::new(7, at(0));
+        steering.correct(100, true, at(0));
+        steering.correct(100, true, at(0));
+        assert_eq!(steering.advance(at(0)), 107);
     }
 
     #[test]
     fn many_short_turns_slew_as_far_as_one_long_one() {
-        let mut steering = Steering::new(0, 0);
-        steering.correct(1_000_000, false, 0);
+        let mut steering = Steering::new(0, at(0));
+        steering.correct(1_000_000, false, at(0));
         for mono_ns in (0..=SECOND_NS).step_by(500) {
-            steering.advance(mono_ns);
+            steering.advance(at(mono_ns));
         }
         assert!(steering.current_ns >= 490_000, "{}", steering.current_ns);
     }
@@ -247,10 +257,10 @@ mod tests {
     #[test]
     fn extreme_numbers_saturate() {
         let clock = ClusterClock::with_offset(i64::MIN);
-        assert_eq!(clock.at(5), 0);
-        let mut steering = Steering::new(i64::MAX, 0);
-        steering.correct(i64::MAX, true, u64::MAX);
-        assert_eq!(steering.advance(0), i64::MAX);
+        assert_eq!(clock.at(at(5)), ClusterTime::ZERO);
+        let mut steering = Steering::new(i64::MAX, at(0));
+        steering.correct(i64::MAX, true, at(u64::MAX));
+        assert_eq!(steering.advance(at(0)), i64::MAX);
         assert_eq!(difference_ns(0, u64::MAX), i64::MIN);
     }
 }

@@ -128,7 +128,8 @@ mod tests {
 
     #[test]
     fn names_differ() {
-        let (a, b) = (ClusterId::parse("edge-eu"), ClusterId::parse("edge-us"));
+        let a = ClusterId::parse("edge-eu");
+        let b = ClusterId::parse("edge-us");
         assert_ne!(a.unwrap().tag(), b.unwrap().tag());
     }
 

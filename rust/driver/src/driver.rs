@@ -13,7 +13,7 @@ use std::time::Duration;
 use gabion_node::LimiterSpec;
 use gabion_pump::Counters;
 use gabion_rule::attributes::Attributes;
-use gabion_rule::{CounterIdentity, Key, KeyHasher, RuleIdx, Share};
+use gabion_rule::{CounterIdentity, Key, KeyHasher, Monotonic, RuleIdx, Share};
 use gabion_table::SubSpec;
 use gabion_wire::Question;
 use tokio::runtime::{Builder, Runtime};
@@ -21,7 +21,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::bell::Bell;
 use crate::blueprint::{Blueprint, DriverConfig};
-use crate::clock::{ClusterClock, Steering, monotonic_ns};
+use crate::clock::{ClusterClock, Steering, monotonic_now};
 use crate::commands::{Command, CommandQueue, ControlError, Registers, Reset};
 use crate::discovery::Discovery;
 use crate::error::DriverError;
@@ -359,20 +359,8 @@ pub fn spawn<T: Counters + Send + Sync + 'static>(
     spawn_persistent(config, table, rules, limiters, None).map(|(handle, _replacer)| handle)
 }
 
-/// As [`spawn`], and also returns a [`Replacer`] for reloads.
-///
-/// # Errors
-/// As [`spawn`].
-pub fn spawn_replaceable<T: Counters + Send + Sync + 'static>(
-    config: DriverConfig,
-    table: Arc<T>,
-    rules: Vec<SubSpec>,
-    limiters: Vec<LimiterSpec>,
-) -> Result<(DriverHandle, Replacer<T>), DriverError> {
-    spawn_persistent(config, table, rules, limiters, None)
-}
-
-/// As [`spawn_replaceable`], and optionally keeps counts in a state file or in memory.
+/// As [`spawn`], and also returns a [`Replacer`] for reloads. Optionally keeps counts in a state
+/// file or in memory.
 ///
 /// # Errors
 /// As [`spawn`]. A file that cannot be loaded or saved is only logged and counted.
@@ -420,7 +408,7 @@ pub(crate) fn spawn_with<T: Counters + Send + Sync + 'static, B: Binder>(
         discovery: Discovery::start(source, None, &event_loop),
         exact,
         binder,
-        steering: Steering::new(clock.offset_ns(), monotonic_ns()),
+        steering: Steering::new(clock.offset_ns(), monotonic_now()),
         stats: DriverStats::default(),
         bound: None,
         commands: CommandQueue::new(received),
@@ -468,13 +456,13 @@ impl<T: Counters + Send + Sync + 'static, B: Binder> Supervisor<T, B> {
     fn run(mut self, runtime: &Runtime) {
         let mut pause_ns = RESTART_MIN_NS;
         loop {
-            let started_ns = monotonic_ns();
+            let started_at = monotonic_now();
             if self.run_loop(runtime) {
                 break;
             }
             self.kept.stats.restarts += 1;
             self.blueprint.next_session();
-            if monotonic_ns().saturating_sub(started_ns) > RESTART_MAX_NS {
+            if monotonic_now().nanos_since(started_at) > RESTART_MAX_NS {
                 pause_ns = RESTART_MIN_NS;
             }
             tracing::error!(
@@ -494,7 +482,7 @@ impl<T: Counters + Send + Sync + 'static, B: Binder> Supervisor<T, B> {
         last.running = false;
         last.local_addr = None;
         last.stats = self.kept.stats;
-        self.shared.snapshots.publish(last, u64::MAX);
+        self.shared.snapshots.publish(last, Monotonic::MAX);
     }
 
     /// Builds a loop and runs it until a shutdown. Returns false if it panicked.

@@ -103,7 +103,8 @@ mod tests {
 
     #[test]
     fn a_seed_reproduces_its_numbers() {
-        let (mut a, mut b) = (Entropy::from_seed(7), Entropy::from_seed(7));
+        let mut a = Entropy::from_seed(7);
+        let mut b = Entropy::from_seed(7);
         assert!((0..100).all(|_| a.next() == b.next()));
     }
 }

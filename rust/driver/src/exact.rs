@@ -14,6 +14,7 @@ use gabion_admit::exact::Ruling;
 use gabion_node::ownership::{ExactStatus, PARKED_MAX};
 use gabion_node::{Node, Now};
 use gabion_pump::{Command, Counters, Grants, Lessor, Pump};
+use gabion_rule::Monotonic;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 /// How long after a command or a message the loop avoids blocking its thread. A blocked thread
@@ -121,7 +122,7 @@ pub(crate) struct Exact {
     /// to be executed.
     taken: Vec<Queued>,
     /// `ACTIVE_NS` after the last command or message.
-    active_until_ns: u64,
+    active_until: Monotonic,
 }
 
 /// Creates the adapter's end and the loop's end.
@@ -136,7 +137,7 @@ pub(crate) fn pair() -> (ExactLink, Exact) {
         lessor: None,
         common: Arc::clone(&common),
         taken: Vec::new(),
-        active_until_ns: 0,
+        active_until: Monotonic::ZERO,
     };
     let link = ExactLink {
         urgent: urgent_sender,
@@ -166,7 +167,7 @@ impl Exact {
         }
         // A channel event comes from the connections over which members ask owners.
         if !self.taken.is_empty() || node.has_channel_events() {
-            self.active_until_ns = now.mono_ns + ACTIVE_NS;
+            self.active_until = now.mono + ACTIVE_NS;
             self.common
                 .queued
                 .fetch_sub(self.taken.len(), Ordering::Relaxed);
@@ -183,7 +184,7 @@ impl Exact {
         let lessor = self.lessor.as_deref_mut().map(|lessor| lessor as _);
         // First pass leases and their releases between members. The result of a release goes back
         // to the adapter like a ruling.
-        let mut all = self.grants.deliver(node, lessor, now.mono_ns);
+        let mut all = self.grants.deliver(node, lessor, now.mono);
         all.extend(self.grants.turn(table, pump, node, has_peer_set, now));
         for (ticket, rulings) in all {
             if let Some(receiver) = self.common.on_rulings.get() {
@@ -213,8 +214,8 @@ impl Exact {
     }
 
     /// Whether requests are likely to be waiting for this member.
-    pub(crate) fn is_active(&self, mono_ns: u64) -> bool {
-        mono_ns < self.active_until_ns
+    pub(crate) fn is_active(&self, mono: Monotonic) -> bool {
+        mono < self.active_until
     }
 
     /// Updates the status and the round-trip time that the adapter reads.

@@ -15,11 +15,11 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
 use gabion_node::{Node, Now, Source, SourceStanding};
+use gabion_rule::{ClusterTime, Monotonic};
 
 use crate::status::{Departure, ExportStatus, FormerKeys, Lag, PeerBehind};
 
 const SECOND_NS: u64 = 1_000_000_000;
-const MS_NS: u64 = 1_000_000;
 /// A peer that goes down within this time of its last frame cannot have timed out, so it has
 /// announced its leave.
 const LEAVE_SILENCE_NS: u64 = 4 * SECOND_NS;
@@ -56,8 +56,8 @@ pub struct StateLoss {
 
 /// What the driver knows at an exchange with [`Billing`].
 pub struct Circumstances {
-    /// The cluster's time.
-    pub cluster_ns: u64,
+    /// The time of the exchange.
+    pub cluster: ClusterTime,
     /// What the state file could not restore.
     pub loss: StateLoss,
     /// Whether the counter table has the counts of the state file and of the peers.
@@ -71,7 +71,11 @@ pub struct Circumstances {
 pub trait Billing: Send {
     /// Gives the node what has changed in the store, and takes what peers have sent. Returns what
     /// is known of each lookup, or `None` if nothing has changed.
-    fn exchange(&mut self, node: &mut Node, now: &Circumstances) -> Option<Vec<KnownKeys>>;
+    fn exchange(
+        &mut self,
+        node: &mut Node,
+        circumstances: &Circumstances,
+    ) -> Option<Vec<KnownKeys>>;
 }
 
 /// A peer that is up or listed, or has vanished.
@@ -79,10 +83,10 @@ pub trait Billing: Send {
 struct Peer {
     /// The node's last report on the link to the peer.
     source: Source,
-    /// The cluster time up to which its counts have arrived; 0 if they never have.
-    through_ns: u64,
-    /// The monotonic time of its last frame.
-    heard_ns: u64,
+    /// The time up to which its counts have arrived; zero if they never have.
+    through: ClusterTime,
+    /// The time of its last frame.
+    heard_at: Monotonic,
     /// Whether it has timed out without announcing its leave, and so may still be counting.
     has_vanished: bool,
 }
@@ -99,20 +103,20 @@ impl Peer {
             Some(before) => before.has_vanished,
             None => false,
         };
-        let through_ns = match source.standing {
+        let through = match source.standing {
             SourceStanding::Current => {
                 let behind_ns = source.silent_ns.min(DELIVERY_NS);
-                now.cluster_ns.saturating_sub(behind_ns)
+                now.cluster.saturating_sub(behind_ns)
             }
             // A stopped peer counts nothing more, so its counts stay complete.
-            SourceStanding::Stopped => now.cluster_ns,
+            SourceStanding::Stopped => now.cluster,
             // Its counts are not known to be complete now, so the time does not advance.
-            _ => before.map_or(0, |before| before.through_ns),
+            _ => before.map_or(ClusterTime::ZERO, |before| before.through),
         };
         Peer {
             source,
-            through_ns,
-            heard_ns: now.mono_ns.saturating_sub(source.silent_ns),
+            through,
+            heard_at: now.mono.saturating_sub(source.silent_ns),
             has_vanished,
         }
     }
@@ -121,7 +125,7 @@ impl Peer {
     /// silence means that it has vanished, as in `of`.
     fn unlinked(mut self, now: Now) -> Peer {
         self.has_vanished |=
-            now.mono_ns.saturating_sub(self.heard_ns) >= LEAVE_SILENCE_NS && self.source.is_up;
+            now.mono.nanos_since(self.heard_at) >= LEAVE_SILENCE_NS && self.source.is_up;
         self.source.is_up = false;
         self.source.is_listed = false;
         self.source.standing = SourceStanding::Unreachable;
@@ -149,8 +153,8 @@ pub(crate) struct Exports {
     peers: BTreeMap<SocketAddr, Peer>,
     /// The last result of `Billing::exchange`: what is known of each lookup's former keys.
     pub(crate) former: Vec<KnownKeys>,
-    /// The last peer to be neither up nor listed any more, and the cluster time of its last frame.
-    departed: Option<(SocketAddr, u64)>,
+    /// The last peer to be neither up nor listed any more, and the time of its last frame.
+    departed: Option<(SocketAddr, ClusterTime)>,
 }
 
 impl Exports {
@@ -170,17 +174,17 @@ impl Exports {
         self.peers.retain(|_, peer| {
             let Source { node, .. } = peer.source;
             // An address that never answered is no departure, nor is a peer that has only moved to
-            // another address. `at_ns` is the time of its last frame, converted to cluster time.
-            let was_met = node.is_some() || peer.through_ns > 0;
+            // another address. `left_at` is the time of its last frame, converted to cluster time.
+            let was_met = node.is_some() || peer.through > ClusterTime::ZERO;
             let has_left = was_met && !peer.source.is_listed && !up.contains(&node);
-            let at_ns = now
-                .cluster_ns
-                .saturating_sub(now.mono_ns.saturating_sub(peer.heard_ns));
-            if has_left && self.departed.is_none_or(|(_, known_ns)| known_ns < at_ns) {
-                self.departed = Some((peer.source.addr, at_ns));
+            let left_at = now
+                .cluster
+                .saturating_sub(now.mono.nanos_since(peer.heard_at));
+            if has_left && self.departed.is_none_or(|(_, known)| known < left_at) {
+                self.departed = Some((peer.source.addr, left_at));
             }
             // A vanished peer is forgotten early if its node id is up at another address.
-            let may_run = peer.has_vanished && now.mono_ns < peer.heard_ns + VANISHED_NS;
+            let may_run = peer.has_vanished && now.mono < peer.heard_at + VANISHED_NS;
             peer.source.is_up || peer.source.is_listed || may_run && !up.contains(&node)
         });
     }
@@ -195,13 +199,13 @@ impl Exports {
     pub(crate) fn status(&self, is_loading: bool, unsettled_lookups: Vec<String>) -> ExportStatus {
         let mut peers = Vec::from_iter(&self.peers);
         // The peer that is furthest behind comes first, and sets the time for the whole export.
-        peers.sort_by_key(|(_, peer)| peer.through_ns);
+        peers.sort_by_key(|(_, peer)| peer.through);
         let behind = peers.iter().filter_map(|(addr, peer)| {
             Some(PeerBehind {
                 reason: peer.lag()?,
                 address: addr.to_string(),
                 has_stopped: peer.source.standing == SourceStanding::Stopped,
-                through_unix_ms: peer.through_ns / MS_NS,
+                through_unix_ms: peer.through.as_millis(),
             })
         });
         let former = self.former.iter().map(|known| FormerKeys {
@@ -209,11 +213,11 @@ impl Exports {
             unnamed_unix_s: known.unnamed_s,
         });
         ExportStatus {
-            through_unix_ms: peers.first().map(|(_, peer)| peer.through_ns / MS_NS),
+            through_unix_ms: peers.first().map(|(_, peer)| peer.through.as_millis()),
             peers_behind: behind.take(SHOWN_MAX).collect(),
-            last_departure: self.departed.map(|(addr, at_ns)| Departure {
+            last_departure: self.departed.map(|(addr, left_at)| Departure {
                 address: addr.to_string(),
-                unix_s: at_ns.div_ceil(SECOND_NS),
+                unix_s: left_at.as_nanos().div_ceil(SECOND_NS),
             }),
             is_loading,
             former_keys: former.collect(),
@@ -240,8 +244,8 @@ mod tests {
     /// The ports of the peers that are behind after a look, and through which second each is.
     fn look(exports: &mut Exports, at_s: u64, sources: &[Source]) -> Vec<(String, u64)> {
         let now = Now {
-            mono_ns: at_s * SECOND_NS,
-            cluster_ns: at_s * SECOND_NS,
+            mono: Monotonic::from_nanos(at_s * SECOND_NS),
+            cluster: ClusterTime::from_nanos(at_s * SECOND_NS),
         };
         exports.observe(sources.iter().copied(), now);
         let behind = exports.status(false, Vec::new()).peers_behind;

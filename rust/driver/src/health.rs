@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use gabion_node::{Effect, Node, Note};
 use gabion_pump::{PumpStats, Readiness};
+use gabion_rule::Monotonic;
 
 use crate::limits::{CLOCK_OFFSET_WARN_NS, WARN_EVERY_NS};
 use crate::stats::RuleName;
@@ -103,12 +104,12 @@ fn address_of(node: &Node, id: u64) -> Option<SocketAddr> {
     Some(peer.addr)
 }
 
-/// When each warning may be logged again. The times are monotonic.
+/// When each warning may be logged again.
 #[derive(Debug, Default)]
 pub(crate) struct Warnings {
-    clock_ns: u64,
-    secret_ns: u64,
-    retired_ns: u64,
+    clock_at: Monotonic,
+    secret_at: Monotonic,
+    retired_at: Monotonic,
     /// The times that a peer did not answer under `pace: exact`, so that other members took over
     /// its keys.
     peer_timeouts: LoggedTotal,
@@ -122,18 +123,18 @@ pub(crate) struct Warnings {
 #[derive(Debug, Default)]
 struct LoggedTotal {
     total: u64,
-    next_ns: u64,
+    next_at: Monotonic,
 }
 
 impl LoggedTotal {
     /// The increase to log now, if any.
-    fn take_increase(&mut self, total: u64, now_ns: u64) -> Option<u64> {
-        if total <= self.total || now_ns < self.next_ns {
+    fn take_increase(&mut self, total: u64, now: Monotonic) -> Option<u64> {
+        if total <= self.total || now < self.next_at {
             return None;
         }
         let increase = total - self.total;
         self.total = total;
-        self.next_ns = now_ns + WARN_EVERY_NS;
+        self.next_at = now + WARN_EVERY_NS;
         Some(increase)
     }
 }
@@ -145,7 +146,7 @@ impl Warnings {
     /// The node has room for a limited number of origins and of epochs (`shelves`). The pump keeps
     /// the local counts of keys whose rows were evicted (`bases`), and the peers' totals for an
     /// epoch that is too far ahead of this member's clock (`early`).
-    pub(crate) fn check_capacities(&mut self, node: &Node, pump: &PumpStats, now_ns: u64) {
+    pub(crate) fn check_capacities(&mut self, node: &Node, pump: &PumpStats, now: Monotonic) {
         let refusals = [
             (
                 node.stats().refused_origins,
@@ -166,7 +167,7 @@ impl Warnings {
         ];
         for ((refused, capacity, remedy), logged) in refusals.into_iter().zip(&mut self.capacities)
         {
-            if let Some(dropped) = logged.take_increase(refused, now_ns) {
+            if let Some(dropped) = logged.take_increase(refused, now) {
                 tracing::warn!(
                     event = "capacity_exhausted",
                     capacity,
@@ -176,7 +177,7 @@ impl Warnings {
             }
         }
         let refusals = node.former_key_refusals();
-        if self.former_keys.take_increase(refusals, now_ns).is_some() {
+        if self.former_keys.take_increase(refusals, now).is_some() {
             tracing::warn!(
                 event = "registers_full",
                 "gossip: there is no room for more records about usage exports, so exports may be \
@@ -187,9 +188,9 @@ impl Warnings {
 
     /// Logs a clock offset, this member's retirement by its peers, peers that were too slow for
     /// exact limits, and a peer that hashes its counter keys with another secret.
-    pub(crate) fn check(&mut self, node: &Node, clock_offset_ns: i64, now_ns: u64) {
-        if clock_offset_ns.unsigned_abs() > CLOCK_OFFSET_WARN_NS && now_ns >= self.clock_ns {
-            self.clock_ns = now_ns + WARN_EVERY_NS;
+    pub(crate) fn check(&mut self, node: &Node, clock_offset_ns: i64, now: Monotonic) {
+        if clock_offset_ns.unsigned_abs() > CLOCK_OFFSET_WARN_NS && now >= self.clock_at {
+            self.clock_at = now + WARN_EVERY_NS;
             tracing::warn!(
                 event = "clock_offset",
                 offset_ms = clock_offset_ns / 1_000_000,
@@ -197,8 +198,8 @@ impl Warnings {
                  agree, the offset decays by 36 s an hour; stopping all members clears it"
             );
         }
-        if now_ns >= self.retired_ns && node.is_retired() {
-            self.retired_ns = now_ns + WARN_EVERY_NS;
+        if now >= self.retired_at && node.is_retired() {
+            self.retired_at = now + WARN_EVERY_NS;
             tracing::warn!(
                 event = "member_retired",
                 "gossip: peers compacted this member's counts while it was away, and may miss its \
@@ -206,7 +207,7 @@ impl Warnings {
             );
         }
         let (total, peer) = node.peer_timeouts();
-        if self.peer_timeouts.take_increase(total, now_ns).is_some() {
+        if self.peer_timeouts.take_increase(total, now).is_some() {
             tracing::warn!(
                 event = "exact_peer_timeout",
                 peer = peer.map(tracing::field::display),
@@ -215,11 +216,11 @@ impl Warnings {
                  running, they may have exceeded their limits; check its CPU and packet loss"
             );
         }
-        if now_ns < self.secret_ns {
+        if now < self.secret_at {
             return;
         }
         if let Some(peer) = node.peers_with_other_secret().next() {
-            self.secret_ns = now_ns + WARN_EVERY_NS;
+            self.secret_at = now + WARN_EVERY_NS;
             tracing::warn!(
                 event = "key_secret_differs",
                 %peer,

@@ -9,8 +9,8 @@ use std::net::SocketAddr;
 
 use gabion_node::Node;
 use gabion_rule::attributes::Attributes;
-use gabion_rule::flag_name;
 use gabion_rule::lists::{Followed, Source, followed};
+use gabion_rule::{Monotonic, flag_name};
 use gabion_wire::LookupDigest;
 
 use crate::status::LookupDifference;
@@ -29,7 +29,7 @@ struct Difference {
     /// This member's digest.
     ours: u64,
     theirs: u64,
-    since_ns: u64,
+    since: Monotonic,
 }
 
 /// The open differences, by the hash of the lookup's name and the peer.
@@ -39,7 +39,7 @@ pub(crate) struct Comparison {
     /// The lookups in which any peer differs at present, however briefly, for usage exports.
     pub(crate) unsettled: BTreeSet<String>,
     /// When the next line may be logged.
-    quiet_until_ns: u64,
+    quiet_until: Monotonic,
 }
 
 /// One digest for each name of a lookup. Lookups are among a policy's `attributes`, and `followed`
@@ -72,7 +72,7 @@ impl Comparison {
         &mut self,
         attributes: &Attributes,
         node: &mut Node,
-        now_ns: u64,
+        now: Monotonic,
     ) -> Vec<LookupDifference> {
         let own = digests_of(attributes);
         node.set_lookups(own.iter().map(|(digest, _)| *digest).collect());
@@ -89,7 +89,7 @@ impl Comparison {
             let new = Difference {
                 ours: own.digest,
                 theirs: digest,
-                since_ns: now_ns,
+                since: now,
             };
             // If both digests have changed, both members are following a source that keeps
             // changing, so the time starts again. If either is unchanged, that member may be stuck.
@@ -99,10 +99,10 @@ impl Comparison {
             };
             self.differences.insert((name, peer), difference);
             self.unsettled.insert(lookup.name.to_owned());
-            let for_ns = now_ns - difference.since_ns;
+            let for_ns = now - difference.since;
             // A file has no polling interval, so it gets only the grace period.
             if for_ns >= GRACE_NS + 2 * lookup.source.every_ns().unwrap_or(0) {
-                self.log(lookup, peer, now_ns);
+                self.log(lookup, peer, now);
                 lasting.push(LookupDifference {
                     lookup: lookup.name.to_owned(),
                     digest: hex(own.digest),
@@ -115,10 +115,10 @@ impl Comparison {
         lasting.into_iter().take(SHOWN_MAX).collect()
     }
 
-    fn log(&mut self, lookup: &Followed<'_>, peer: SocketAddr, now_ns: u64) {
+    fn log(&mut self, lookup: &Followed<'_>, peer: SocketAddr, now: Monotonic) {
         let name = lookup.name;
-        if now_ns >= self.quiet_until_ns {
-            self.quiet_until_ns = now_ns + REPEAT_NS;
+        if now >= self.quiet_until {
+            self.quiet_until = now + REPEAT_NS;
             tracing::error!(
                 event = "lookup_differs",
                 "lookup {name} has had other entries at {peer} for some time, so the two members \

@@ -22,7 +22,7 @@ const THREAD_BYTES: u64 = 4 << 20;
 ///
 /// For example, a table of 40 MB with fixed windows gets a million cells. A rule that keeps more
 /// than two epochs raises that to 2.5 million.
-pub fn default_max_cells(table_bytes: u64, rules: &[SubSpec]) -> u32 {
+fn default_max_cells(table_bytes: u64, rules: &[SubSpec]) -> u32 {
     let per_cell = if rules.iter().any(|rule| epochs_kept(rule) > 2) {
         SLIDING_TABLE_BYTES_PER_CELL
     } else {

@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use gabion_rule::Monotonic;
+
 use crate::stats::DriverSnapshot;
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -88,7 +90,7 @@ impl Default for Hosting {
 enum Peer {
     Reached,
     Left,
-    UnreachedSince(u64),
+    UnreachedSince(Monotonic),
 }
 
 /// The frames that were refused for one reason.
@@ -96,12 +98,12 @@ enum Peer {
 struct Refused {
     count: u64,
     /// When the count last rose.
-    rose_ns: u64,
+    rose_at: Monotonic,
 }
 
-/// Whether a condition that began at `since_ns` has outlasted the grace period.
-fn has_lasted(since_ns: u64, now_ns: u64) -> bool {
-    now_ns.saturating_sub(since_ns) >= GRACE_NS
+/// Whether a condition that began at `since` has outlasted the grace period.
+fn has_lasted(since: Monotonic, now: Monotonic) -> bool {
+    now.nanos_since(since) >= GRACE_NS
 }
 
 /// The error for the peers that are older than release 0.5, if there are any. spec: link-22
@@ -123,17 +125,17 @@ fn outdated_peers(driver: &DriverSnapshot) -> Option<String> {
 #[derive(Default)]
 pub(crate) struct Monitor {
     /// The time of the first snapshot.
-    started_ns: Option<u64>,
+    started_at: Option<Monotonic>,
     /// When the member last had its configured port, or a fallback port while the process that it
     /// replaces was still running.
-    bound_ns: u64,
+    bound_at: Monotonic,
     peers: BTreeMap<SocketAddr, Peer>,
     /// Whether a peer was ever up, or the lack of one was reported.
     had_peers: bool,
     /// In the order of [`REFUSALS`].
     refusals: [Refused; REFUSALS.len()],
     /// When the next error may be logged.
-    quiet_until_ns: u64,
+    quiet_until: Monotonic,
 }
 
 impl Monitor {
@@ -146,26 +148,26 @@ impl Monitor {
         hosting: &Hosting,
     ) -> Option<String> {
         let terms = &hosting.terms;
-        let now_ns = driver.taken_mono_ns;
-        let started_ns = *self.started_ns.get_or_insert(now_ns);
-        // `stands_in_for` is set while the member uses a fallback port because its own is taken.
+        let now = driver.taken_at;
+        let started_at = *self.started_at.get_or_insert(now);
+        // `fallback_for` is set while the member uses a fallback port because its own is taken.
         // That is routine only while the process that it replaces still runs.
-        let has_port = match driver.stands_in_for {
+        let has_port = match driver.fallback_for {
             Some(_) => hosting.has_predecessor,
             None => driver.local_addr.is_some(),
         };
         // The grace period starts at the first snapshot, even if the port was never bound.
-        if has_port || now_ns == started_ns {
-            self.bound_ns = now_ns;
+        if has_port || now == started_at {
+            self.bound_at = now;
         }
         self.observe(driver);
         let peers = self.peers.iter();
         let unreached = peers
-            .filter(|(_, peer)| matches!(peer, Peer::UnreachedSince(t) if has_lasted(*t, now_ns)));
+            .filter(|(_, peer)| matches!(peer, Peer::UnreachedSince(t) if has_lasted(*t, now)));
         let unreached: Vec<_> = unreached.map(|(address, _)| address).collect();
         let (event, problem) = if let Some(problem) = outdated_peers(driver) {
             ("peers_outdated", problem)
-        } else if has_lasted(self.bound_ns, now_ns) {
+        } else if has_lasted(self.bound_at, now) {
             let problem = format!(
                 "the gossip port {bind} cannot be bound. Peers cannot reach this instance \
                  there, so limits may not be shared; free it or change {}",
@@ -179,23 +181,23 @@ impl Monitor {
                 unreached.len(),
                 self.peers.len(),
                 Vec::from_iter(shown.map(ToString::to_string)).join(" "),
-                self.remedy(terms, now_ns).unwrap_or(NO_ANSWER.to_owned())
+                self.remedy(terms, now).unwrap_or(NO_ANSWER.to_owned())
             );
             ("peers_unreachable", problem)
         } else {
-            if !self.had_peers && self.peers.is_empty() && has_lasted(started_ns, now_ns) {
+            if !self.had_peers && self.peers.is_empty() && has_lasted(started_at, now) {
                 self.had_peers = true;
                 tracing::warn!(
                     event = "no_peers",
                     "gossip has no peers, so this instance counts alone: {}",
-                    self.remedy(terms, now_ns)
+                    self.remedy(terms, now)
                         .unwrap_or(format!("check {}", terms.peers))
                 );
             }
             return None;
         };
-        if now_ns >= self.quiet_until_ns {
-            self.quiet_until_ns = now_ns + REPEAT_NS;
+        if now >= self.quiet_until {
+            self.quiet_until = now + REPEAT_NS;
             tracing::error!(event, "{problem}");
         }
         Some(problem)
@@ -203,7 +205,7 @@ impl Monitor {
 
     /// Updates the state of each peer that is up or listed by discovery, and the refused frames.
     fn observe(&mut self, driver: &DriverSnapshot) {
-        let now_ns = driver.taken_mono_ns;
+        let now = driver.taken_at;
         let members = driver.peers.iter().filter(|p| p.configured || p.up);
         let states = members.map(|peer| {
             // A peer has an identity once it has been heard, so this one was up a moment ago.
@@ -216,7 +218,7 @@ impl Monitor {
                 Some(Peer::Left) if !peer.up => Peer::Left,
                 _ if announced_leave => Peer::Left,
                 Some(unreached @ Peer::UnreachedSince(_)) => *unreached,
-                _ => Peer::UnreachedSince(now_ns),
+                _ => Peer::UnreachedSince(now),
             };
             (peer.addr, state)
         });
@@ -228,17 +230,17 @@ impl Monitor {
             let count = counters.map(|(_, count)| count).sum();
             if count > refused.count {
                 refused.count = count;
-                refused.rose_ns = now_ns;
+                refused.rose_at = now;
             }
         }
     }
 
     /// The remedy for the frames that were refused last, if that was recently.
-    fn remedy(&self, terms: &Terms, now_ns: u64) -> Option<String> {
+    fn remedy(&self, terms: &Terms, now: Monotonic) -> Option<String> {
         let all = self.refusals.iter().zip(REFUSALS);
         let recent =
-            all.filter(|(refused, _)| refused.count > 0 && now_ns < refused.rose_ns + REPEAT_NS);
-        let (_, (refusal, _)) = recent.max_by_key(|(refused, _)| refused.rose_ns)?;
+            all.filter(|(refused, _)| refused.count > 0 && now < refused.rose_at + REPEAT_NS);
+        let (_, (refusal, _)) = recent.max_by_key(|(refused, _)| refused.rose_at)?;
         Some(match refusal {
             Refusal::Signature => format!(
                 "frames are refused for their signature; give all members the same {}",

@@ -3,14 +3,16 @@
 //!
 //! An error of the socket replaces it. An error that concerns one peer is only counted, unless
 //! [`SEND_ERRORS_BEFORE_REBIND`] sends fail in a row. The member keeps its port across rebinds. If
-//! another process holds that port for [`STAND_IN_AFTER_NS`], the member uses a fallback port that
+//! another process holds that port for [`FALLBACK_AFTER_NS`], the member uses a fallback port that
 //! the kernel chooses, until its own is free.
 
 use std::net::SocketAddr;
 
+use gabion_rule::Monotonic;
+
 use crate::batch::{Datagram, Inbox};
 use crate::limits::{
-    REBIND_MAX_NS, REBIND_MIN_NS, SEND_ERRORS_BEFORE_REBIND, STAND_IN_AFTER_NS, STAND_IN_LOOK_NS,
+    FALLBACK_AFTER_NS, FALLBACK_RETRY_NS, REBIND_MAX_NS, REBIND_MIN_NS, SEND_ERRORS_BEFORE_REBIND,
 };
 use crate::socket::{Binder, ErrorScope, Link, classify};
 use crate::stats::DriverStats;
@@ -38,9 +40,9 @@ pub(crate) struct Port {
     /// The socket on the configured address, until it replaces the fallback.
     next: Option<Box<dyn Link>>,
     /// When binding began to fail; `None` if the last attempt succeeded.
-    failing_since_ns: Option<u64>,
-    /// The monotonic time of the next attempt to bind.
-    retry_at_ns: u64,
+    failing_since: Option<Monotonic>,
+    /// The time of the next attempt to bind.
+    retry_at: Monotonic,
     /// The current backoff between attempts to bind.
     pause_ns: u64,
     /// The sends that have failed since the last success.
@@ -54,8 +56,8 @@ impl Port {
             link: None,
             on_fallback: false,
             next: None,
-            failing_since_ns: None,
-            retry_at_ns: 0,
+            failing_since: None,
+            retry_at: Monotonic::ZERO,
             pause_ns: REBIND_MIN_NS,
             consecutive_errors: 0,
         }
@@ -70,7 +72,7 @@ impl Port {
     }
 
     /// The configured address, while a fallback port is in use.
-    pub(crate) fn stands_in_for(&self) -> Option<SocketAddr> {
+    pub(crate) fn fallback_for(&self) -> Option<SocketAddr> {
         self.on_fallback.then_some(self.wanted)
     }
 
@@ -80,22 +82,22 @@ impl Port {
     }
 
     /// When to try binding again; `None` while the configured address is bound.
-    pub(crate) fn retry_at_ns(&self) -> Option<u64> {
-        (self.link.is_none() || self.on_fallback).then_some(self.retry_at_ns)
+    pub(crate) fn retry_at(&self) -> Option<Monotonic> {
+        (self.link.is_none() || self.on_fallback).then_some(self.retry_at)
     }
 
     /// Binds the configured address if it is not bound and an attempt is due.
     pub(crate) fn ensure(
         &mut self,
-        mono_ns: u64,
+        now: Monotonic,
         binder: &mut impl Binder,
         stats: &mut DriverStats,
     ) -> Step {
-        if (self.link.is_some() && !self.on_fallback) || mono_ns < self.retry_at_ns {
+        if (self.link.is_some() && !self.on_fallback) || now < self.retry_at {
             return Step::Nothing;
         }
         // Set first, so that a socket which fails at once is not replaced in a tight loop.
-        self.retry_at_ns = mono_ns.saturating_add(self.pause_ns);
+        self.retry_at = now.saturating_add(self.pause_ns);
         match binder.bind(self.wanted) {
             Ok(link) if self.on_fallback => {
                 self.next = Some(link);
@@ -107,7 +109,7 @@ impl Port {
             }
             Err(error) => {
                 stats.bind_failures += 1;
-                self.failed(&error, mono_ns, binder, stats)
+                self.failed(&error, now, binder, stats)
             }
         }
     }
@@ -126,7 +128,7 @@ impl Port {
         stats.binds += 1;
         self.wanted = link.local_addr();
         self.consecutive_errors = 0;
-        self.failing_since_ns = None;
+        self.failing_since = None;
         let verb = if again { "is bound again" } else { "is bound" };
         tracing::info!(
             event = "gossip_bound",
@@ -141,12 +143,12 @@ impl Port {
     fn failed(
         &mut self,
         error: &std::io::Error,
-        mono_ns: u64,
+        now: Monotonic,
         binder: &mut impl Binder,
         stats: &mut DriverStats,
     ) -> Step {
-        let first = self.failing_since_ns.is_none();
-        let since_ns = *self.failing_since_ns.get_or_insert(mono_ns);
+        let first = self.failing_since.is_none();
+        let since = *self.failing_since.get_or_insert(now);
         if first {
             tracing::warn!(
                 event = "gossip_bind_failed",
@@ -161,7 +163,7 @@ impl Port {
             return Step::Nothing;
         }
         self.back_off();
-        let long = mono_ns.saturating_sub(since_ns) >= STAND_IN_AFTER_NS;
+        let long = now.nanos_since(since) >= FALLBACK_AFTER_NS;
         // Another port helps only if a particular port is in use, not if the IP address is wrong.
         let taken = error.kind() == std::io::ErrorKind::AddrInUse && self.wanted.port() != 0;
         if !long || !taken {
@@ -172,8 +174,8 @@ impl Port {
             return Step::Nothing;
         };
         stats.binds += 1;
-        self.pause_ns = STAND_IN_LOOK_NS;
-        self.retry_at_ns = mono_ns.saturating_add(self.pause_ns);
+        self.pause_ns = FALLBACK_RETRY_NS;
+        self.retry_at = now.saturating_add(self.pause_ns);
         tracing::warn!(
             event = "gossip_fallback_port",
             addr = %link.local_addr(), wanted = %self.wanted,

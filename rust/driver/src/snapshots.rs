@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::clock::monotonic_ns;
+use gabion_rule::Monotonic;
+
+use crate::clock::monotonic_now;
 use crate::stats::DriverSnapshot;
 
 pub(crate) struct Snapshots {
@@ -19,10 +21,10 @@ pub(crate) struct Snapshots {
 
 struct Latest {
     snapshot: Arc<DriverSnapshot>,
-    /// The monotonic time from which a reader asks for a new snapshot.
-    fresh_until_ns: u64,
+    /// The time from which a reader asks for a new snapshot.
+    fresh_until: Monotonic,
     /// When the first reader asked for the next snapshot.
-    asked_ns: Option<u64>,
+    asked_at: Option<Monotonic>,
 }
 
 impl Snapshots {
@@ -30,8 +32,8 @@ impl Snapshots {
         let latest = Latest {
             snapshot: Arc::new(first),
             // A driver that starts publishes without being asked.
-            fresh_until_ns: u64::MAX,
-            asked_ns: None,
+            fresh_until: Monotonic::MAX,
+            asked_at: None,
         };
         Snapshots {
             latest: Mutex::new(latest),
@@ -55,14 +57,14 @@ impl Snapshots {
     /// `patience_ns` counts from the first unanswered request, so that a stalled driver does not
     /// delay every later reader by that time again.
     pub(crate) fn fresh(&self, patience_ns: u64, wake: impl FnOnce()) -> Arc<DriverSnapshot> {
-        let now_ns = monotonic_ns();
+        let now = monotonic_now();
         let mut latest = self.lock();
-        if now_ns >= latest.fresh_until_ns {
-            let asked_ns = *latest.asked_ns.get_or_insert(now_ns);
+        if now >= latest.fresh_until {
+            let asked_at = *latest.asked_at.get_or_insert(now);
             self.is_wanted.store(true, Relaxed);
             wake();
-            let patience = Duration::from_nanos((asked_ns + patience_ns).saturating_sub(now_ns));
-            let is_unanswered = |latest: &mut Latest| latest.asked_ns == Some(asked_ns);
+            let patience = Duration::from_nanos((asked_at + patience_ns).nanos_since(now));
+            let is_unanswered = |latest: &mut Latest| latest.asked_at == Some(asked_at);
             let waited = self
                 .published
                 .wait_timeout_while(latest, patience, is_unanswered);
@@ -76,17 +78,17 @@ impl Snapshots {
     }
 
     /// Replaces the snapshot, and wakes the readers who wait for it.
-    pub(crate) fn publish(&self, snapshot: DriverSnapshot, fresh_until_ns: u64) {
+    pub(crate) fn publish(&self, snapshot: DriverSnapshot, fresh_until: Monotonic) {
         let new = Latest {
             snapshot: Arc::new(snapshot),
-            fresh_until_ns,
-            asked_ns: None,
+            fresh_until,
+            asked_at: None,
         };
         let mut latest = self.lock();
         let old = std::mem::replace(&mut *latest, new);
         self.is_wanted.store(false, Relaxed);
         drop(latest);
-        if old.asked_ns.is_some() {
+        if old.asked_at.is_some() {
             self.published.notify_all();
         }
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use gabion_discovery::HealthView;
 use gabion_node::{Bounds, FormerPeer, NodeStats, PeerView, RuleBound};
 use gabion_pump::PumpStats;
+use gabion_rule::Monotonic;
 
 /// A rule's description in logs and status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -66,7 +67,7 @@ pub struct DriverSnapshot {
     /// The socket's address, or `None` while unbound.
     pub local_addr: Option<SocketAddr>,
     /// The configured address, while it is in use elsewhere and a fallback port is bound.
-    pub stands_in_for: Option<SocketAddr>,
+    pub fallback_for: Option<SocketAddr>,
     /// The rules' names, in table order.
     pub rules: RuleNames,
     /// Granted receive and send buffer in bytes.
@@ -92,8 +93,8 @@ pub struct DriverSnapshot {
     pub stats: DriverStats,
     /// Cluster time minus this host's wall clock, in nanoseconds, truncated to whole milliseconds.
     pub clock_correction_ns: i64,
-    /// Monotonic time at which this was taken.
-    pub taken_mono_ns: u64,
+    /// When this was taken.
+    pub taken_at: Monotonic,
     /// False once the driver's thread has ended.
     pub running: bool,
 }

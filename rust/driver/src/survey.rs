@@ -23,7 +23,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use gabion_node::{CarriesSurveys, Respondent, SurveyArrival};
-use gabion_rule::Key;
+use gabion_rule::{Key, Monotonic};
 use gabion_wire::{BusyKey, Question, Surveying};
 use tokio::sync::oneshot;
 
@@ -119,9 +119,9 @@ struct Running {
     /// The peers that cannot be asked.
     unasked: Vec<(SocketAddr, Gap)>,
     /// When the peers are next asked.
-    repeat_ns: u64,
+    repeat_at: Monotonic,
     /// When the survey times out.
-    end_ns: u64,
+    end_at: Monotonic,
 }
 
 /// The surveys of one member, which run one at a time.
@@ -130,13 +130,13 @@ pub(crate) struct Surveyor {
     waiting: VecDeque<Caller>,
     running: Option<Running>,
     /// The earliest start of the next survey.
-    next_start_ns: u64,
+    next_start_at: Monotonic,
     /// The state of the rate limit on this member's answers; see `may_answer`.
-    answered_until_ns: u64,
+    answered_until: Monotonic,
     /// Replies to the inquiries of peers.
     desk: Desk,
     /// The time of the last turn.
-    turned_ns: u64,
+    turned_at: Monotonic,
 }
 
 impl Answer {
@@ -184,17 +184,17 @@ impl Answer {
 }
 
 impl Running {
-    fn start(callers: Vec<Caller>, node: &impl CarriesSurveys, now_ns: u64) -> Option<Running> {
+    fn start(callers: Vec<Caller>, node: &impl CarriesSurveys, now: Monotonic) -> Option<Running> {
         let mut running = Running {
             // Surveys start at different times, so the time serves as a token.
-            token: now_ns,
+            token: now.as_nanos(),
             question: callers.first()?.question,
             inquiry: callers.first()?.inquiry.clone(),
             callers,
             answers: BTreeMap::new(),
             unasked: Vec::new(),
-            repeat_ns: now_ns,
-            end_ns: now_ns + TIMEOUT_NS,
+            repeat_at: now,
+            end_at: now + TIMEOUT_NS,
         };
         for (addr, respondent) in node.respondents() {
             match respondent {
@@ -300,13 +300,13 @@ impl Surveyor {
     }
 
     /// When [`Surveyor::turn`] has work, even if nothing arrives.
-    pub(crate) fn deadline_ns(&self) -> Option<u64> {
+    pub(crate) fn deadline(&self) -> Option<Monotonic> {
         if self.desk.is_busy() {
-            return Some(self.turned_ns + REPLY_POLL_NS);
+            return Some(self.turned_at + REPLY_POLL_NS);
         }
         match &self.running {
-            Some(running) => Some(running.repeat_ns.min(running.end_ns)),
-            None => (!self.waiting.is_empty()).then_some(self.next_start_ns),
+            Some(running) => Some(running.repeat_at.min(running.end_at)),
+            None => (!self.waiting.is_empty()).then_some(self.next_start_at),
         }
     }
 
@@ -316,7 +316,7 @@ impl Surveyor {
         &mut self,
         node: &mut impl CarriesSurveys,
         report: impl Fn(&Question) -> Option<Vec<BusyKey>>,
-        now_ns: u64,
+        now: Monotonic,
     ) {
         while let Some(SurveyArrival {
             from,
@@ -328,14 +328,14 @@ impl Surveyor {
             // member's survey. An answer with the token of an earlier survey is dropped.
             let running = self.running.as_mut().filter(|survey| survey.token == token);
             if let Surveying::Question(question) = message {
-                if self.may_answer(now_ns) {
+                if self.may_answer(now) {
                     let parts = report(&question).map(Surveying::parts);
                     for part in parts.unwrap_or(vec![Surveying::Untracked]) {
                         node.send_survey(from, token, part);
                     }
                 }
             } else if let Surveying::Inquiry { room, body } = message {
-                if self.may_answer(now_ns) {
+                if self.may_answer(now) {
                     self.desk.take(
                         node,
                         Asker {
@@ -350,39 +350,39 @@ impl Surveyor {
                 answer.take(message);
             }
         }
-        self.turned_ns = now_ns;
+        self.turned_at = now;
         self.desk.turn(node);
-        if self.running.is_none() && now_ns >= self.next_start_ns {
-            self.start_next(node, now_ns);
+        if self.running.is_none() && now >= self.next_start_at {
+            self.start_next(node, now);
         }
         if let Some(running) = self
             .running
-            .take_if(|survey| now_ns >= survey.end_ns || survey.is_complete())
+            .take_if(|survey| now >= survey.end_at || survey.is_complete())
         {
             running.finish(node);
         } else if let Some(running) = self
             .running
             .as_mut()
-            .filter(|survey| now_ns >= survey.repeat_ns)
+            .filter(|survey| now >= survey.repeat_at)
         {
-            running.repeat_ns = now_ns + REPEAT_NS;
+            running.repeat_at = now + REPEAT_NS;
             running.ask(node);
         }
     }
 
-    /// A rate limit on answers. Each answer moves `answered_until_ns` on by 25 ms, and none is
+    /// A rate limit on answers. Each answer moves `answered_until` on by 25 ms, and none is
     /// given that would move it more than eight answers ahead of the clock.
-    fn may_answer(&mut self, now_ns: u64) -> bool {
-        let next_ns = self.answered_until_ns.max(now_ns) + ANSWER_EVERY_NS;
-        let has_room = next_ns <= now_ns + ANSWER_BURST * ANSWER_EVERY_NS;
+    fn may_answer(&mut self, now: Monotonic) -> bool {
+        let next = self.answered_until.max(now) + ANSWER_EVERY_NS;
+        let has_room = next <= now + ANSWER_BURST * ANSWER_EVERY_NS;
         if has_room {
-            self.answered_until_ns = next_ns;
+            self.answered_until = next;
         }
         has_room
     }
 
     /// Callers with the same question share a survey.
-    fn start_next(&mut self, node: &impl CarriesSurveys, now_ns: u64) {
+    fn start_next(&mut self, node: &impl CarriesSurveys, now: Monotonic) {
         let Some(first) = self.waiting.front() else {
             return;
         };
@@ -392,8 +392,8 @@ impl Surveyor {
         let (callers, others): (Vec<_>, _) =
             all.partition(|caller| caller.question == question && caller.inquiry == inquiry);
         self.waiting = others.into();
-        self.next_start_ns = now_ns + GAP_NS;
-        self.running = Running::start(callers, node, now_ns);
+        self.next_start_at = now + GAP_NS;
+        self.running = Running::start(callers, node, now);
     }
 }
 

@@ -17,7 +17,7 @@ use gabion_wire::KeyRing;
 use tokio::sync::watch;
 
 use crate::blueprint::DriverConfig;
-use crate::clock::{difference_ns, monotonic_ns};
+use crate::clock::{difference_ns, monotonic_now};
 use crate::driver::{DriverHandle, spawn_with};
 use crate::replace::{Next, Replacer};
 use crate::socket::{Binder, Link, UdpBinder};
@@ -37,7 +37,7 @@ const WINDOW_NS: u64 = 3_600_000_000_000;
 /// A clock that all members of this process share, and that starts with a window.
 fn clock() -> Arc<ClusterClock> {
     static OFFSET_NS: LazyLock<i64> =
-        LazyLock::new(|| difference_ns(500_000 * WINDOW_NS, monotonic_ns()));
+        LazyLock::new(|| difference_ns(500_000 * WINDOW_NS, monotonic_now().as_nanos()));
     Arc::new(ClusterClock::with_offset(*OFFSET_NS))
 }
 
@@ -167,12 +167,12 @@ impl Member {
     fn hit(&self, hits: u32) -> Outcome {
         let mut charges = [Charge::new(0, KEY, hits, Mode::Enforce, 0)];
         self.table
-            .decide(&mut charges, self.driver.clock().now_ns())
+            .decide(&mut charges, self.driver.clock().now())
             .outcome
     }
 
     fn used(&self) -> u64 {
-        self.table.read(0, KEY, self.driver.clock().now_ns()).used
+        self.table.read(0, KEY, self.driver.clock().now()).used
     }
 }
 
@@ -209,7 +209,8 @@ fn until_true(what: &str, mut look: impl FnMut() -> bool) {
 
 #[test]
 fn two_drivers_converge() {
-    let (a, b) = (Member::start(), Member::start());
+    let a = Member::start();
+    let b = Member::start();
     introduce(&[&a, &b]);
     assert_eq!(a.hit(39), Outcome::Allowed);
     assert_eq!(b.hit(4), Outcome::Allowed);
@@ -377,7 +378,8 @@ fn a_loop_that_panics_starts_again_with_a_higher_session() {
 
 #[test]
 fn shutdown_says_goodbye_and_ends_the_thread() {
-    let (a, b) = (Member::start(), Member::start());
+    let a = Member::start();
+    let b = Member::start();
     introduce(&[&a, &b]);
     until_true("they talk", || a.used() == 2 && b.used() == 2);
     a.hit(2);
@@ -497,17 +499,21 @@ fn control_commands_survive_panics_and_a_new_driver() {
 /// The reload changes the table, the rule's index and limit, and the discovery source.
 #[test]
 fn a_reload_keeps_the_identity_socket_and_counts() {
-    let (mut a, b) = (Member::start(), Member::start());
+    let mut a = Member::start();
+    let b = Member::start();
     introduce(&[&a, &b]);
     assert_eq!(a.hit(39), Outcome::Allowed);
     until_true("both count 41", || a.used() == 41 && b.used() == 41);
-    let (addr, before) = (a.addr(), a.driver.snapshot());
-    let (old, other, wider) = (rule(3, LIMIT).0, rule(8, 5), rule(3, 2 * LIMIT));
+    let addr = a.addr();
+    let before = a.driver.snapshot();
+    let old = rule(3, LIMIT).0;
+    let other = rule(8, 5);
+    let wider = rule(3, 2 * LIMIT);
     let rules = vec![other.0, wider.0];
     assert!(a.replacer.pause(PATIENCE));
     let mut table = Table::private(1 << 20, &rules).unwrap();
-    let now_ns = a.driver.clock().now_ns();
-    gabion_table::carry(&a.table, &[old], &mut table, &rules, now_ns);
+    let now = a.driver.clock().now();
+    gabion_table::carry(&a.table, &[old], &mut table, &rules, now);
     let table = Arc::new(table);
     a.replacer.resume(Some(Next {
         table: Arc::clone(&table),
@@ -522,10 +528,10 @@ fn a_reload_keeps_the_identity_socket_and_counts() {
     a.table = table;
     let hit = |hits| {
         let mut charges = [Charge::new(1, KEY, hits, Mode::Enforce, 0)];
-        let now_ns = a.driver.clock().now_ns();
-        a.table.decide(&mut charges, now_ns).outcome
+        let now = a.driver.clock().now();
+        a.table.decide(&mut charges, now).outcome
     };
-    let used = || a.table.read(1, KEY, a.driver.clock().now_ns()).used;
+    let used = || a.table.read(1, KEY, a.driver.clock().now()).used;
     assert_eq!(used(), 41, "own and remote hits were carried");
     assert_eq!(hit(5), Outcome::Allowed);
     assert_eq!(b.hit(7), Outcome::Allowed);
@@ -550,7 +556,8 @@ fn a_reload_keeps_the_identity_socket_and_counts() {
 
 #[test]
 fn a_pause_ends_with_a_resume_or_a_shutdown() {
-    let (a, b) = (Member::start(), Member::start());
+    let a = Member::start();
+    let b = Member::start();
     introduce(&[&a, &b]);
     assert!(a.replacer.pause(PATIENCE));
     a.hit(4);
@@ -573,7 +580,7 @@ fn a_replacement_copies_the_old_members_counts_and_then_takes_its_port() {
     let new = Member::start_with(port, UdpBinder);
     let stand_in = new.addr();
     assert_ne!(stand_in, port);
-    assert_eq!(new.driver.snapshot().stands_in_for, Some(port));
+    assert_eq!(new.driver.snapshot().fallback_for, Some(port));
     new.hit(1);
     until_true("all that the old one knew", || new.used() == 32);
     new.hit(5);
@@ -581,7 +588,7 @@ fn a_replacement_copies_the_old_members_counts_and_then_takes_its_port() {
     assert!(old.driver.shutdown(PATIENCE));
     until_true("the port is taken over", || {
         let snapshot = new.driver.snapshot();
-        snapshot.local_addr == Some(port) && snapshot.stands_in_for.is_none()
+        snapshot.local_addr == Some(port) && snapshot.fallback_for.is_none()
     });
     assert_eq!(new.driver.snapshot().session, 2);
     assert!(new.used() >= 37, "nothing is forgotten on the way");
@@ -600,7 +607,7 @@ fn a_port_that_stays_taken_leads_to_a_fallback_and_is_retried() {
     assert_eq!(a.hit(1), Outcome::Allowed);
     let port = taken.local_addr().unwrap();
     until_true("a fallback port is bound", || {
-        a.driver.snapshot().stands_in_for == Some(port)
+        a.driver.snapshot().fallback_for == Some(port)
     });
     drop(taken);
     until_true("its own port", || a.driver.local_addr() == Some(port));

@@ -19,12 +19,13 @@ use gabion_node::{Effect, Input, Node, Now};
 use gabion_pipeline::idle::Rest;
 use gabion_pipeline::wake::PollSchedule;
 use gabion_pump::{Connection, Counters, Pump};
+use gabion_rule::Monotonic;
 use tokio::sync::watch;
 
 use crate::batch::{Batch, Inbox};
 use crate::blueprint::Blueprint;
 use crate::changes::Changes;
-use crate::clock::{Steering, monotonic_ns};
+use crate::clock::{Steering, monotonic_now};
 use crate::commands::{CommandCursor, CommandQueue};
 use crate::discovery::Discovery;
 use crate::entropy::Entropy;
@@ -79,7 +80,7 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     cursor: CommandCursor,
     /// How far the adapter has been told of key resets.
     reset_cursor: ResetCursor,
-    started_ns: u64,
+    started_at: Monotonic,
     pump: Pump,
     /// The UDP socket, and the attempts to bind it.
     port: Port,
@@ -96,9 +97,9 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     /// Suspends frequent polling while requests are rare.
     rest: Rest,
     /// When the next periodic check of health is due.
-    review_due_ns: u64,
-    /// When the status is next published. Setting it to 0 publishes it in the same turn.
-    snapshot_due_ns: u64,
+    review_due_at: Monotonic,
+    /// When the status is next published. Setting it to zero publishes it in the same turn.
+    snapshot_due_at: Monotonic,
     /// Cluster time minus the host's clock at the last reading.
     clock_offset_ns: i64,
     /// Throttles the log lines about lasting conditions.
@@ -126,7 +127,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         // A restarted loop takes the known peer set, and corrects the clock from where it is.
         kept.discovery.peers.mark_changed();
         kept.discovery.has_ended = false;
-        kept.steering = Steering::new(blueprint.clock.offset_ns(), monotonic_ns());
+        kept.steering = Steering::new(blueprint.clock.offset_ns(), monotonic_now());
         // The state of exact limits survives, and must learn that the node and the pump are new.
         kept.exact.grants.restart();
         let mut node = blueprint.node();
@@ -138,7 +139,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             node,
             cursor,
             reset_cursor: ResetCursor::default(),
-            started_ns: monotonic_ns(),
+            started_at: monotonic_now(),
             pump,
             port: Port::new(kept.bound.unwrap_or(blueprint.bind)),
             entropy: blueprint.entropy(),
@@ -148,8 +149,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             hosts: peers::Hosts::default(),
             schedule: PollSchedule::default(),
             rest: Rest::default(),
-            review_due_ns: 0,
-            snapshot_due_ns: 0,
+            review_due_at: Monotonic::ZERO,
+            snapshot_due_at: Monotonic::ZERO,
             clock_offset_ns: 0,
             warnings: Warnings::default(),
             monitor: Monitor::default(),
@@ -197,8 +198,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             .as_ref()
             .is_some_and(|state| state.persistence.is_durable())
         {
-            let until_ns = monotonic_ns() + FLUSH_MAX_NS;
-            while self.pump_if_due(true) && monotonic_ns() < until_ns {}
+            let until = monotonic_now() + FLUSH_MAX_NS;
+            while self.pump_if_due(true) && monotonic_now() < until {}
         }
         // The last save must have what exports need: the latest names of customers, and which peers
         // have stopped for good.
@@ -230,10 +231,10 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     }
 
     fn now(&self) -> Now {
-        let mono_ns = monotonic_ns();
+        let mono = monotonic_now();
         Now {
-            mono_ns,
-            cluster_ns: self.blueprint.clock.at(mono_ns),
+            mono,
+            cluster: self.blueprint.clock.at(mono),
         }
     }
 
@@ -269,7 +270,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             let pump = PumpState::of(&**self.table, &self.pump, pump_busy);
             jobs.run(&mut self.node, now, pump);
         }
-        self.recall_waiters_if_changed(now.mono_ns);
+        self.recall_waiters_if_changed(now.mono);
         let has_peer_set = connection == Connection::Open;
         self.kept.exact.turn(
             &**self.table,
@@ -283,33 +284,33 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         surveyor.turn(
             &mut self.node,
             |question| Some(self.shared.reporter.load_full()?(question)),
-            now.mono_ns,
+            now.mono,
         );
         if self
             .node
             .next_deadline()
-            .is_some_and(|due_ns| due_ns <= now.mono_ns)
+            .is_some_and(|due_at| due_at <= now.mono)
         {
             self.node.handle(Input::Tick, now);
         }
         let sent = self.transmit();
-        self.steer(now.mono_ns);
-        self.review_if_due(now.mono_ns);
-        self.check_readiness(now.mono_ns);
+        self.steer(now.mono);
+        self.review_if_due(now.mono);
+        self.check_readiness(now.mono);
         received >= RECEIVES_PER_TURN || sent >= SENDS_PER_TURN || pump_busy
     }
 
     /// Has the requests that wait in queues decided again if a flag, a ban or a lookup has changed.
-    fn recall_waiters_if_changed(&mut self, mono_ns: u64) {
+    fn recall_waiters_if_changed(&mut self, mono: Monotonic) {
         // Check early when commands are queued. A new request may already have a changed limit, and
         // must not overtake the waiters that still have the old one.
-        if !self.changes.is_due(mono_ns) && !self.kept.exact.has_commands() {
+        if !self.changes.is_due(mono) && !self.kept.exact.has_commands() {
             return;
         }
         let attributes = self.shared.attributes.load();
         if self
             .changes
-            .look(&self.node, &**self.table, &attributes, mono_ns)
+            .look(&self.node, &**self.table, &attributes, mono)
         {
             self.kept.exact.grants.recall();
         }
@@ -335,17 +336,17 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     fn ensure_port(&mut self) {
         match self
             .port
-            .ensure(monotonic_ns(), &mut self.kept.binder, &mut self.kept.stats)
+            .ensure(monotonic_now(), &mut self.kept.binder, &mut self.kept.stats)
         {
             Step::Nothing => return,
             Step::Bound => {}
             Step::Freed => self.move_to_wanted(),
         }
         // A fallback port, which is used while the configured one is taken, is not remembered.
-        if self.port.stands_in_for().is_none() {
+        if self.port.fallback_for().is_none() {
             self.kept.bound = self.port.local_addr();
         }
-        self.snapshot_due_ns = 0;
+        self.snapshot_due_at = Monotonic::ZERO;
         // Which peer address is this member's own depends on the socket.
         self.kept.discovery.peers.mark_changed();
     }
@@ -416,16 +417,16 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     /// Runs the pump if a poll is due or `active` forces one. Returns whether it has more to do.
     fn pump_if_due(&mut self, active: bool) -> bool {
         let now = self.now();
-        if !active && !self.schedule.is_due(now.mono_ns) {
+        if !active && !self.schedule.is_due(now.mono) {
             return false;
         }
         // The allowance is how much requests may use before they wake the loop, and a poll renews
         // it. `idle` records requests, so that the loop can suspend polling while there are none.
         let allowance = &self.shared.waker.allowance;
         let peers = self.node.peer_count();
-        self.schedule.start_poll(allowance, peers, now.mono_ns);
+        self.schedule.start_poll(allowance, peers, now.mono);
         if let Some(idle) = self.shared.waker.idle() {
-            self.rest.start_poll(idle, now.mono_ns);
+            self.rest.start_poll(idle, now.mono);
         }
         // The pump gives a new incarnation to a member that its peers have retired.
         let was_retired = self.node.is_retired();
@@ -448,13 +449,13 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
             let Some(effect) = self.pump.poll_effect() else {
                 break;
             };
-            self.take_effect(effect, now.mono_ns);
+            self.take_effect(effect, now.mono);
         }
         turn.next_turn_ns == 0
     }
 
     /// Applies or logs one output of the node.
-    fn take_effect(&mut self, effect: Effect, mono_ns: u64) {
+    fn take_effect(&mut self, effect: Effect, mono: Monotonic) {
         match effect {
             Effect::RemoteTotal { .. } => {} // the pump consumes these
             Effect::ClockOffset { offset_ns, step } => {
@@ -465,7 +466,7 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
                         "the cluster clock was stepped to agree with the peers"
                     );
                 }
-                self.kept.steering.correct(offset_ns, step, mono_ns);
+                self.kept.steering.correct(offset_ns, step, mono);
             }
             Effect::PeerUp { .. } | Effect::PeerDown { .. } => log_peer(&effect),
             Effect::Note(note) => {
@@ -501,8 +502,8 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
     }
 
     /// Advances a gradual correction of the cluster clock, and tells the adapter the new offset.
-    fn steer(&mut self, mono_ns: u64) {
-        let offset_ns = self.kept.steering.advance(mono_ns);
+    fn steer(&mut self, mono: Monotonic) {
+        let offset_ns = self.kept.steering.advance(mono);
         if offset_ns != self.blueprint.clock.offset_ns() {
             self.blueprint.clock.set_offset(offset_ns);
             if let Some(on_offset) = &self.blueprint.on_offset {

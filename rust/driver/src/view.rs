@@ -44,10 +44,10 @@ impl DriverSnapshot {
     pub fn status(&self, peers_max: usize) -> GossipStatus {
         let peers = self.peers.iter().take(peers_max);
         let omitted = self.peers.len().saturating_sub(peers_max) as u64;
-        let fallback_for = self.stands_in_for.map(|addr| addr.to_string());
+        let fallback_for = self.fallback_for.map(|addr| addr.to_string());
         let (receive_buffer_bytes, send_buffer_bytes) = self.socket_buffers;
         let former = self.former_peers.iter().take(peers_max).map(|peer| {
-            let left_ns = peer.until_ns.saturating_sub(self.taken_mono_ns);
+            let left_ns = peer.until.nanos_since(self.taken_at);
             (peer.host.to_string(), left_ns / 1_000_000)
         });
         // Even the shortest status names one, so that a reader knows of the fault.

@@ -12,7 +12,7 @@ use gabion_pipeline::idle::Idle;
 use gabion_pipeline::wake::{Allowance, HitWeight};
 use tokio::sync::Notify;
 
-use crate::clock::monotonic_ns;
+use crate::clock::monotonic_now;
 
 /// Wakes a driver when hits should not wait for its next poll.
 #[derive(Debug, Default)]
@@ -20,7 +20,8 @@ pub struct HitWaker {
     pub(crate) allowance: Allowance,
     /// Signals that the allowance is spent.
     spent: Notify,
-    /// Records whether the driver rests, for the requests of this process.
+    /// Records whether the driver rests, for the requests of this process. In a *rest*, the driver
+    /// polls far less often, and relies on the next request to wake it.
     idle: Idle,
     /// Replaces `idle` in nginx, where other processes serve requests. It is in shared memory.
     pub(crate) shared_idle: OnceLock<&'static Idle>,
@@ -37,7 +38,7 @@ impl HitWaker {
         if self.allowance.spend(weight) {
             self.spent.notify_waiters();
         }
-        if self.idle.note_request(monotonic_ns) {
+        if self.idle.note_request(monotonic_now) {
             self.rouse();
         }
     }
@@ -89,14 +90,16 @@ mod tests {
     use futures_util::FutureExt as _;
     use gabion_admit::Reading;
     use gabion_pipeline::wake::PollSchedule;
+    use gabion_rule::Monotonic;
 
     use super::*;
 
     #[test]
     fn a_waiting_driver_is_woken_by_the_request_that_spends_the_allowance() {
-        let (waker, mut weight) = (HitWaker::default(), HitWeight::default());
+        let waker = HitWaker::default();
+        let mut weight = HitWeight::default();
         weight.include(100, &Reading::unused(900));
-        PollSchedule::default().start_poll(&waker.allowance, 1, 0);
+        PollSchedule::default().start_poll(&waker.allowance, 1, Monotonic::ZERO);
         let mut woken = std::pin::pin!(waker.woken());
         let found = (1..100).find(|_| {
             waker.report(weight);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use gabion::Limiter;
 use gabion::runtime::generated_token;
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_support::files::{self, AdminToken};
 use gabion_support::throttle::Throttle;
 use hyper::server::conn::http1;
@@ -67,7 +67,7 @@ impl Admin {
         };
         let token = files::admin_token(path);
         if let Err(error) = &token
-            && THROTTLE.pass(monotonic_ns())
+            && THROTTLE.pass(monotonic_now())
         {
             tracing::warn!(event = "admin_token_unreadable", "{path}: {error}");
         }

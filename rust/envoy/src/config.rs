@@ -104,7 +104,7 @@ pub(crate) struct Config {
     /// A hash of the member's settings alone.
     pub(crate) settings_fingerprint: u64,
     /// A hash of everything but the policy, and so also of the bindings.
-    pub(crate) frame_fingerprint: u64,
+    pub(crate) non_policy_fingerprint: u64,
 }
 
 /// Parses `text` as a YAML map and passes it to `read`. The error has one line for each problem.
@@ -235,7 +235,7 @@ impl Config {
             has_file: map.has("rules_file"),
             fingerprint: fingerprint(root, &OWN_KEYS),
             settings_fingerprint: fingerprint(root, &[&OWN_KEYS[..], &POLICY_KEYS].concat()),
-            frame_fingerprint: fingerprint(root, &POLICY_KEYS),
+            non_policy_fingerprint: fingerprint(root, &POLICY_KEYS),
         };
         // These checks compare the parts, so they run only if every part was read. The policies of
         // a member's filters are joined, and `set_supplied` keeps an attribute that another policy

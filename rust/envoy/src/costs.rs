@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_observe::masking::masked_message;
 use gabion_rule::cost;
 use gabion_rule::policy::yaml::Node;
@@ -143,7 +143,7 @@ pub(crate) fn number(source: &Source, host: &HostStream<'_>, key: &str) -> Optio
     static THROTTLE: Throttle = Throttle::new();
     let text = source.read(host).unwrap_or(Cow::Borrowed(b""));
     let number = parse(&text);
-    if number.is_none() && THROTTLE.pass(monotonic_ns()) {
+    if number.is_none() && THROTTLE.pass(monotonic_now()) {
         // Masked before it is cut, since the start of a credential may not look like one.
         let masked = masked_message(&String::from_utf8_lossy(&text));
         let value = &*String::from_iter(masked.chars().take(64));

@@ -7,7 +7,7 @@
 
 mod admin;
 mod background;
-mod body_room;
+mod body_buffer;
 mod command_line;
 mod config;
 mod costs;

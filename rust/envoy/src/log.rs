@@ -49,7 +49,7 @@ pub(crate) fn start() {
         // A panic admits its request, and so could recur with every request.
         static THROTTLE: gabion_support::throttle::Throttle =
             gabion_support::throttle::Throttle::new();
-        if THROTTLE.pass(gabion_driver::monotonic_ns()) {
+        if THROTTLE.pass(gabion_driver::monotonic_now()) {
             let line = format!("{panic}; please report it event=\"panic\"");
             crate::ffi::log(Level::ERROR, line.replace('\n', " ").as_bytes());
         }

@@ -6,12 +6,12 @@
 //!
 //! - It is *new* during its update, which can still fail. It is only checked for conflicts.
 //! - It is *accepted* once it has outlived that update.
-//! - It is *reached* at its first request, and its configuration then overrides older ones.
+//! - It is *active* from its first request, and its configuration then overrides older ones.
 //!
 //! Envoy may destroy a filter inside any call to it, so no lock is held during such a call.
 
 mod gate;
-mod keeper;
+mod reconciler;
 mod versions;
 
 use std::collections::BTreeMap;
@@ -64,7 +64,7 @@ struct Hosted {
     last_id: u64,
     /// How many updates Envoy has accepted.
     updates: u64,
-    /// The combinations of versions that the keeper chose from in its last pass, so that it can
+    /// The combinations of versions that the reconciler chose from in its last pass, so that it can
     /// skip a pass in which nothing has changed.
     transition: Transition,
     /// The versions whose rules the member was last given.
@@ -73,8 +73,8 @@ struct Hosted {
     admin: Option<(Admin, Task)>,
     /// The totals that Envoy's statistics have been given so far.
     reported: Reported,
-    /// When a filter last came or went. The keeper stops a member some time after its last filter
-    /// has gone, but not while this is `None`, which means that a filter is joining.
+    /// When a filter last came or went. The reconciler stops a member some time after its last
+    /// filter has gone, but not while this is `None`, which means that a filter is joining.
     changed_at: Option<Instant>,
 }
 
@@ -84,7 +84,7 @@ impl Hosted {
     ///
     /// An update makes all filters of a listener again, most of them unchanged. An unchanged filter
     /// already fits the running ones, so it is checked only against the changes in the same update.
-    fn rivals(&self, is_change: bool) -> Vec<Entry> {
+    fn filters_to_check(&self, is_change: bool) -> Vec<Entry> {
         let all = self.filters.values().rev();
         if is_change {
             return all.cloned().collect();
@@ -104,7 +104,7 @@ impl Hosted {
     fn arrival(&self, is_change: bool) -> Arrival {
         let oldest = self.filters.values().next();
         Arrival {
-            others: self.rivals(is_change),
+            others: self.filters_to_check(is_change),
             is_starting: oldest.is_none_or(|entry| !entry.is_accepted),
         }
     }
@@ -140,7 +140,7 @@ impl Filter {
         let version = version_of(name, text)?;
         let is_change = with_hosted(name, |hosted| !hosted.applied.has(&version));
         let (arrival, mut member) = with_hosted(name, |hosted| {
-            // Keeps the keeper from stopping the member while this filter joins it.
+            // Keeps the reconciler from stopping the member while this filter joins it.
             hosted.changed_at = None;
             (hosted.arrival(is_change), hosted.member.clone())
         });
@@ -194,7 +194,7 @@ impl Filter {
     /// Runs when Envoy calls the filter's `scheduled` hook.
     ///
     /// The first call comes after the update that made the filter, and so marks that update as
-    /// accepted. After that, the keeper schedules the newest filter each second, to copy the
+    /// accepted. After that, the reconciler schedules the newest filter each second, to copy the
     /// member's statistics.
     pub(crate) fn on_main_thread(&self, host: &HostFilter<'_>) {
         let (was_accepted, reported) = with_hosted(&self.name, |hosted| {
@@ -202,7 +202,7 @@ impl Filter {
             let registered = hosted.filters.get(&self.id);
             let was_accepted = registered.is_none_or(|entry| entry.is_accepted);
             if !was_accepted {
-                // All at once, so that the keeper never applies half of an update.
+                // All at once, so that the reconciler never applies half of an update.
                 for entry in hosted.filters.values_mut() {
                     entry.is_accepted = true;
                 }
@@ -220,7 +220,7 @@ impl Filter {
         });
         // The member may have to reload for the filters that are now accepted.
         if !was_accepted {
-            keeper::wake();
+            reconciler::wake();
         }
         if let (Some(mut reported), Some(member)) = (reported, &self.member) {
             self.stats.report(host, member, &mut reported);
@@ -279,7 +279,7 @@ fn start(name: &str, version: &Arc<Version>) -> Result<Member, String> {
     // The files' state is noted before the member starts, so that an edit during the start still
     // causes a reload.
     let watch = Watch::new(config.watched.clone());
-    keeper::start().map_err(no_thread)?;
+    reconciler::start().map_err(no_thread)?;
     let has_predecessor = is_hot_restart();
     if has_predecessor && !config.keeps_counts() {
         let text = "counts start from zero; to keep them over a hot restart, set gossip.bind, or \

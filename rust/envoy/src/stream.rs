@@ -11,13 +11,13 @@ use std::sync::Arc;
 use gabion::http_request::{CLIENT_CLOSED, UNSERVED_STATUS_MIN, outcome, outcome_in_trailers};
 use gabion::proxy::{Attempt, Member, Parked, Request};
 use gabion::{Admission, Families, Guard};
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_pipeline::stats::Cause;
 use gabion_support::throttle::Throttle;
 use tokio::sync::oneshot;
 
 use crate::background::{self, Task};
-use crate::body_room::BodyRoom;
+use crate::body_buffer::BodyBuffer;
 use crate::config::{Bindings, Route};
 use crate::costs::{self, Costs, number};
 use crate::ffi::{Headers, HostStream, Scheduler};
@@ -63,7 +63,7 @@ struct Waiting {
     _task: Task,
     result: oneshot::Receiver<Next>,
     /// The request's share of the memory for buffering bodies during waits.
-    room: Option<Box<BodyRoom>>,
+    buffer: Option<Box<BodyBuffer>>,
 }
 
 /// What an admitted request needs in order to be charged when it ends.
@@ -176,19 +176,19 @@ impl Stream {
         let step = self.decide(filter, host, None);
         if matches!(step, Step::Wait) {
             cold_path();
-            self.keep_room(BodyRoom::take(host), host);
+            self.keep_buffer(BodyBuffer::take(host), host);
         }
         step
     }
 
-    /// Keeps the raised buffer limit, `room`, while the request waits, and restores the limit
+    /// Keeps the raised buffer limit, `buffer`, while the request waits, and restores the limit
     /// otherwise.
     #[inline(never)]
-    fn keep_room(&self, room: Option<Box<BodyRoom>>, host: &HostStream<'_>) {
+    fn keep_buffer(&self, buffer: Option<Box<BodyBuffer>>, host: &HostStream<'_>) {
         if let Some(waiting) = self.waiting.take() {
-            self.waiting.set(Some(Waiting { room, ..waiting }));
-        } else if let Some(room) = room {
-            room.give_back(host);
+            self.waiting.set(Some(Waiting { buffer, ..waiting }));
+        } else if let Some(buffer) = buffer {
+            buffer.give_back(host);
         }
     }
 
@@ -198,7 +198,7 @@ impl Stream {
         let Some(mut waiting) = self.waiting.take() else {
             return Step::Answered; // by Envoy, during the wait
         };
-        let room = waiting.room.take();
+        let buffer = waiting.buffer.take();
         let step = match waiting.finish() {
             Ok(Next::Decide(parked)) => self.decide(filter, host, parked),
             Ok(Next::Pass) => Step::Pass,
@@ -207,7 +207,7 @@ impl Stream {
                 Step::Pass
             }
         };
-        self.keep_room(room, host);
+        self.keep_buffer(buffer, host);
         step
     }
 
@@ -325,7 +325,7 @@ impl Stream {
         self.waiting.set(Some(Waiting {
             _task: task,
             result,
-            room: None,
+            buffer: None,
         }));
         Step::Wait
     }
@@ -449,7 +449,7 @@ fn unknown_domain(member: &Member, domain: &str, is_implied: bool) -> Step {
         return Step::Pass;
     }
     member.warnings().tally.cause(Cause::NoDomain, 1);
-    if THROTTLE.pass(monotonic_ns()) {
+    if THROTTLE.pass(monotonic_now()) {
         let text = "a request was admitted uncounted because no rule has its route's domain";
         tracing::error!(event = "unknown_domain", domain, "{text}");
     }
@@ -467,7 +467,7 @@ fn warn_if_unbound(member: &Member, request: Request<'_>, attribute: &str) {
     let Some(domain) = member.domain_reading(request, attribute) else {
         return;
     };
-    if THROTTLE.pass(monotonic_ns()) {
+    if THROTTLE.pass(monotonic_now()) {
         tracing::warn!(
             event = "config_warning",
             "a filter or route applies the domain {domain} but does not bind {attribute}, so its \

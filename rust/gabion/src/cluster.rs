@@ -29,7 +29,7 @@ use crate::specs::TableSpecs;
 pub const STANDALONE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// The default cluster id.
-pub fn default_id() -> ClusterId {
+pub(crate) fn default_id() -> ClusterId {
     ClusterId::parse("gabion").unwrap_or_else(|_| ClusterId::from_hash(0))
 }
 

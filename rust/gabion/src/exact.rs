@@ -26,11 +26,11 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use gabion_admin::exact as report;
 use gabion_admit::exact::{Claim, Counter, Ending, Lapse, Ruling, Timeout};
-use gabion_driver::{ExactLink, monotonic_ns};
+use gabion_driver::{ExactLink, monotonic_now};
 use gabion_pipeline::exact::{Names, Waited, endings};
 use gabion_pipeline::lifecycle::Ended;
 use gabion_pump::{Command, InFlight};
-use gabion_rule::{RuleIdx, RuleTable};
+use gabion_rule::{ClusterTime, RuleIdx, RuleTable};
 use gabion_support::throttle::Throttle;
 use gabion_table::in_flight::Slot;
 use serde_json::Value;
@@ -161,7 +161,7 @@ impl Owners {
         let Waited::Local(lapse) = waited else {
             return;
         };
-        if !self.is_silent && self.throttle.pass(monotonic_ns()) {
+        if !self.is_silent && self.throttle.pass(monotonic_now()) {
             let (_, cause) = Waited::ALL[waited.index()];
             tracing::warn!(event = "exact_lapsed", cause, total, "{}", describe(lapse));
         }
@@ -234,10 +234,10 @@ impl Permit {
         ended.attempt
     }
 
-    /// Ends the claims whose use is known once the request has been decided, at `now_ns`. The
+    /// Ends the claims whose use is known once the request has been decided, at `now`. The
     /// claims of an admitted request that last until its response stay open.
-    pub fn settle(&mut self, names: Names<'_>, summary: &Summary<'_>, now_ns: u64) {
-        for (index, how) in Vec::from_iter(endings(&self.rulings, names, summary, now_ns)) {
+    pub fn settle(&mut self, names: Names<'_>, summary: &Summary<'_>, now: ClusterTime) {
+        for (index, how) in Vec::from_iter(endings(&self.rulings, names, summary, now)) {
             self.end(index, how);
         }
     }

@@ -96,7 +96,7 @@ impl Limiter {
     pub fn check_n(&self, attributes: &[(&str, impl AsRef<[u8]>)], hits: u64) -> Decision<'_> {
         match (attributes, hits) {
             // One attribute and one hit have a faster path.
-            ([(name, value)], 1) => self.0.decide_one((name.as_bytes(), value.as_ref())),
+            ([(name, value)], 1) => self.0.decide_one(name.as_bytes(), value.as_ref()),
             _ => self
                 .0
                 .decide(&[Attributes::of(&entries(attributes))], hits, None),

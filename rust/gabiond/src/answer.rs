@@ -9,7 +9,7 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use gabion_admit::headers::full_headers;
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_pipeline::lifecycle::{QueueOutcome, Queued};
 use gabion_pipeline::stats::Said;
 use gabion_pipeline::{Finding, Summary};
@@ -184,8 +184,9 @@ impl Responder {
         let Ok(()) = full_headers(
             families,
             &shown.text,
+            &found.shown(),
             // `shown` has the counter's figures, whose limit is capped at 32 bits.
-            (&found.shown(), found.limit()),
+            found.limit(),
             &mut keep,
         );
         all
@@ -301,7 +302,7 @@ impl Responder {
             .queue
             .as_ref()
             .is_some_and(|queue| queued.waited_ns < queue.timeout_ns / 10 * 9);
-        if queued.outcome == QueueOutcome::TimedOut && is_early && THROTTLE.pass(monotonic_ns()) {
+        if queued.outcome == QueueOutcome::TimedOut && is_early && THROTTLE.pass(monotonic_now()) {
             tracing::warn!(
                 event = "queue_cut_short",
                 rule = rule.name,

@@ -41,7 +41,7 @@ impl Guard {
     }
 
     /// Replaces the token with the configured token, or else with the generated token.
-    pub fn set_token(&self, configured: Option<AdminToken>) {
+    pub(crate) fn set_token(&self, configured: Option<AdminToken>) {
         let token = match configured {
             None if self.has_port.load(Ordering::Relaxed) => generated_token(SETTING),
             configured => configured,

@@ -73,7 +73,7 @@ impl Refusals {
     pub(crate) fn report(&self, cause: Cause, peer: Option<SocketAddr>, why: &str) {
         let tally = self.member.limiter().tally();
         tally.cause(cause, 1);
-        if self.throttles[cause as usize].pass(gabion_driver::monotonic_ns()) {
+        if self.throttles[cause as usize].pass(gabion_driver::monotonic_now()) {
             tracing::warn!(
                 event = self.event,
                 cause = cause.name(),

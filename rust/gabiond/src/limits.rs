@@ -2,10 +2,6 @@
 //!
 //! These are not rate limits, but sizes, counts and timeouts. Most names that end in `_DEFAULT`,
 //! `_MIN` or `_MAX` give the default and the range of a setting, which the module `config` applies.
-//!
-//! A *descriptor* is one list of key-value entries in a request. A *slot* is what an admitted
-//! request holds while it runs, and a *refund* gives hits back. A *row* is one key's entry in the
-//! counter table.
 
 use std::time::Duration;
 

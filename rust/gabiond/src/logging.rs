@@ -77,7 +77,8 @@ impl<S: Subscriber> Layer<S> for Lines {
         // Some lines skip the throttle. Denials and reloads are limited at their source. The
         // decision log must be complete, and so must the log of events such as bans, apart from its
         // errors, which a caller can repeat.
-        let (target, level) = (event.metadata().target(), *event.metadata().level());
+        let target = event.metadata().target();
+        let level = *event.metadata().level();
         let is_exempt = [DENIALS_TARGET, DECISIONS_TARGET, RELOAD_TARGET].contains(&target)
             || target == events::TARGET && level != tracing::Level::ERROR;
         let suppressed = if is_exempt {

@@ -241,7 +241,7 @@ impl Member {
     }
 
     /// Whether gossip is running.
-    pub fn has_gossip(&self) -> bool {
+    pub(crate) fn has_gossip(&self) -> bool {
         self.runtime().gossip().is_some()
     }
 
@@ -256,7 +256,7 @@ impl Member {
     }
 
     /// Sets the handle that requests reloads. Only the first call counts.
-    pub fn set_reloader(&self, reloader: Reloads) {
+    pub(crate) fn set_reloader(&self, reloader: Reloads) {
         let _ = self.reloader.set(reloader);
     }
 
@@ -271,7 +271,7 @@ impl Member {
     }
 
     /// Records the bound addresses. Only the first call counts.
-    pub fn set_addresses(&self, addresses: Addresses) {
+    pub(crate) fn set_addresses(&self, addresses: Addresses) {
         if addresses.admin.is_some() {
             self.guard.open();
         }
@@ -289,7 +289,7 @@ impl Member {
     }
 
     /// Records the servers' ports. Only the first call counts.
-    pub fn set_ports(&self, ports: Vec<(&'static str, View)>) {
+    pub(crate) fn set_ports(&self, ports: Vec<(&'static str, View)>) {
         let _ = self.ports.set(ports);
     }
 

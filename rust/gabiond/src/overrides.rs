@@ -38,8 +38,10 @@ pub(crate) fn plan(unit: OverrideUnit, limit: u32, calendar: bool) -> Plan {
 pub(crate) fn append(mut specs: TableSpecs, keys: u32, calendar: bool) -> TableSpecs {
     for unit in OverrideUnit::ALL {
         let identity = unit.identity();
-        // Only each request knows its limit, so these are placeholders. `table_specs` and
-        // `pump_specs` give the reason for each.
+        // Only each request knows its limit, so these are placeholders. The table has no limit,
+        // since each charge supplies its own. The pump's limit is 1, so that even a single hit from
+        // a peer is stored in the table: the real limit may be that low. Gossip has the pump's
+        // limit, so that every hit is replicated at once.
         let [table, pump] = [OPEN_LIMIT, 1].map(|limit| SubSpec {
             identity,
             plan: plan(unit, limit, calendar),
@@ -63,20 +65,9 @@ pub(crate) fn append(mut specs: TableSpecs, keys: u32, calendar: bool) -> TableS
     specs
 }
 
-/// The sub-tables, for the table. They have no limit, since each charge supplies its own.
-pub fn table_specs(keys: u32) -> impl Iterator<Item = SubSpec> {
-    append(TableSpecs::default(), keys, false).table.into_iter()
-}
-
-/// The sub-tables, for the pump. Their limit is 1, so that even a single hit from a peer is stored
-/// in the table: the real limit may be that low.
-pub fn pump_specs(keys: u32) -> impl Iterator<Item = SubSpec> {
+/// The sub-tables, for the pump.
+pub(crate) fn pump_specs(keys: u32) -> impl Iterator<Item = SubSpec> {
     append(TableSpecs::default(), keys, false).pump.into_iter()
-}
-
-/// The sub-tables, for gossip. Their limit is 1, so that every hit is replicated at once.
-pub fn limiter_specs() -> impl Iterator<Item = LimiterSpec> {
-    append(TableSpecs::default(), 1, false).limiters.into_iter()
 }
 
 /// The name of a unit's counters in logs and status output.
@@ -114,6 +105,10 @@ mod tests {
         }
     }
 
+    fn table_specs(keys: u32) -> impl Iterator<Item = SubSpec> {
+        append(TableSpecs::default(), keys, false).table.into_iter()
+    }
+
     #[test]
     fn only_the_setting_caps_the_counters() {
         let keys = cardinality(&storage(64 << 10, None));
@@ -124,7 +119,7 @@ mod tests {
 
     #[test]
     fn table_pump_and_gossip_agree_on_order_and_epochs() {
-        let limiters: Vec<LimiterSpec> = limiter_specs().collect();
+        let limiters = append(TableSpecs::default(), 1, false).limiters;
         for (at, (table, pump)) in table_specs(9).zip(pump_specs(9)).enumerate() {
             assert_eq!(table.identity, pump.identity);
             assert_eq!(table.identity.short(), limiters[at].short);

@@ -28,7 +28,7 @@ pub use generated::envoy::r#type::v3::RateLimitUnit;
 pub const SERVICE_NAME: &str = "envoy.service.ratelimit.v3.RateLimitService";
 
 /// The vendored protocol files as a `FileDescriptorSet`, with text fields as `bytes`.
-pub const FILE_DESCRIPTORS: &[u8] = include_bytes!("../generated/protocol.descriptors");
+pub(crate) const FILE_DESCRIPTORS: &[u8] = include_bytes!("../generated/protocol.descriptors");
 
 /// The fields that Envoy's API declares as `bytes`. The other `bytes` fields here are strings
 /// there.

@@ -33,7 +33,7 @@ impl Reloads {
     ///
     /// # Errors
     /// The errors in the new configuration; the active one stays.
-    pub async fn ask_and_wait(&self, why: &'static str) -> Outcome {
+    pub(crate) async fn ask_and_wait(&self, why: &'static str) -> Outcome {
         let (answer, answered) = oneshot::channel();
         let answer = Some(answer);
         let _ = self.sender.send(ReloadRequest { why, answer });

@@ -82,12 +82,12 @@ impl Responder {
     ) -> Answer {
         let summary = findings.summary;
         let mut response = self.respond(request, summary);
-        if let (Some(reference), Some(now_ns)) = (&self.reference, findings.now_ns) {
+        if let (Some(reference), Some(now)) = (&self.reference, findings.now) {
             reference.adapt(
                 self.active(),
                 request,
                 summary,
-                now_ns,
+                now,
                 formatter,
                 &mut response,
             );

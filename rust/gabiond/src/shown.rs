@@ -90,7 +90,11 @@ impl Shown {
             denial: rule.denial.as_ref().map(|denial| Body {
                 text: shared(denial.body.as_deref().unwrap_or_default()),
                 content_type: denial.content_type.as_deref().map(shared),
-                headers: denial.headers.iter().map(header).collect(),
+                headers: denial
+                    .headers
+                    .iter()
+                    .map(|(name, value)| header(name, value))
+                    .collect(),
             }),
         }
     }
@@ -118,7 +122,7 @@ impl Shown {
     }
 }
 
-fn header((name, value): &(String, String)) -> HeaderValue {
+fn header(name: &str, value: &str) -> HeaderValue {
     HeaderValue {
         key: shared(&name.to_ascii_lowercase()),
         value: shared(value),

@@ -15,16 +15,19 @@ pub fn of(member: &Member) -> Value {
 }
 
 pub(crate) fn own_fields(member: &Member) -> Value {
+    let ports = member
+        .ports()
+        .iter()
+        .map(|(name, view)| (*name, port_json(view)));
     json!({
         "addresses": member.addresses(),
-        "ports": member.ports().iter().map(port_json).collect::<Value>(),
+        "ports": ports.collect::<Value>(),
         "memory": member.memory(),
     })
 }
 
-/// One entry of `ports`: the port's name, with its connection counts and the state of its
-/// certificates.
-fn port_json((name, view): &(&'static str, net::View)) -> (String, Value) {
+/// One entry of `ports`: the port's connection counts and the state of its certificates.
+fn port_json(view: &net::View) -> Value {
     let mut port = Value::from_iter(view.events().counts());
     port["open"] = json!(view.open());
     port["open_max"] = json!(view.most());
@@ -39,5 +42,5 @@ fn port_json((name, view): &(&'static str, net::View)) -> (String, Value) {
             "refusals": source.refusals(),
         })
     });
-    ((*name).to_owned(), port)
+    port
 }

@@ -147,7 +147,8 @@ fn an_answer_allocates_its_statuses_and_nothing_else() {
 #[test]
 fn a_policy_with_everything_in_it_allocates_no_more() {
     let member = member();
-    let (mut applied, mut denied) = (0, 0);
+    let mut applied = 0;
+    let mut denied = 0;
     for n in 0..200u32 {
         let path = ["/a/one/x?q", "/a/two/y", "/b/z/c", "/skip/it", "/else"][n as usize % 5];
         let peer = ["127.0.0.1", "192.0.2.1", "2001:db8::1", "10.2.3.4"][n as usize % 4];

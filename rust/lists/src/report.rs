@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use gabion_driver::{GossipStatus, monotonic_ns};
+use gabion_driver::{GossipStatus, monotonic_now};
 use gabion_observe::masking::masked_message;
 use gabion_rule::lists::followed;
 use gabion_rule::{RuleError, RuleIdx, RuleTable};
@@ -94,7 +94,7 @@ pub fn report_invalid_limit(rules: &RuleTable, rule: RuleIdx, error: &RuleError)
     let Some(rule) = rules.rule(rule) else {
         return;
     };
-    if !THROTTLE.pass(monotonic_ns()) {
+    if !THROTTLE.pass(monotonic_now()) {
         return;
     }
     // Such a value is not ignored: the request gets the nearest limit that the rule can count.

@@ -21,7 +21,7 @@ use gabion_admin::api as admin;
 use gabion_admin::api::commands::{Controller, Store};
 use gabion_admin::api::{Admin, Descriptor, KeyForm, Request, Response};
 use gabion_admin::metrics::Scrape;
-use gabion_driver::{DriverHandle, monotonic_ns};
+use gabion_driver::{DriverHandle, monotonic_now};
 use gabion_observe::events::Events;
 use gabion_observe::masking::has_credential_variable;
 use gabion_rule::network::Network;
@@ -93,7 +93,7 @@ impl Site {
             zones: self.zones.clone(),
             built_for: self.built_for,
             pid: std::process::id(),
-            now_mono_ns: monotonic_ns(),
+            now_mono: monotonic_now(),
         }
     }
 
@@ -139,13 +139,13 @@ impl Site {
             if message.len() > Mailbox::MESSAGE_BYTES {
                 return Response::error(414, "the request is too long").into();
             }
-            ticket.set(mailbox.send(&message, monotonic_ns()));
+            ticket.set(mailbox.send(&message, monotonic_now()));
             return Poll::Pending;
         };
         let answer = mailbox.collect(sent);
         match answer.and_then(|text| serde_json::from_str::<(u16, Value)>(&text).ok()) {
             Some((status, body)) => Response::json(status, &body).into(),
-            None if sent.has_expired(monotonic_ns()) => {
+            None if sent.has_expired(monotonic_now()) => {
                 let error = "the worker that runs gossip did not answer; try again";
                 Response::error(503, error).into()
             }
@@ -209,7 +209,7 @@ impl Site {
                         driver.set_billing(events.billing(rules, hasher, hides_values));
                     }
                 }
-                while let Some((ticket, text)) = mailbox.receive(monotonic_ns()) {
+                while let Some((ticket, text)) = mailbox.receive(monotonic_now()) {
                     running.push((ticket, self.answer(&text, Arc::clone(driver))));
                 }
             }

@@ -1,61 +1,61 @@
 //! The module's bounds and defaults, with units in their names.
 
 /// Smallest zone: the header, the statistics and one set of rows for a few rules.
-pub const ZONE_BYTES_MIN: u64 = 64 << 10;
+pub(crate) const ZONE_BYTES_MIN: u64 = 64 << 10;
 /// Largest zone.
-pub const ZONE_BYTES_MAX: u64 = 1 << 40;
+pub(crate) const ZONE_BYTES_MAX: u64 = 1 << 40;
 /// Zones of one configuration.
-pub const ZONES_MAX: usize = 4_096;
+pub(crate) const ZONES_MAX: usize = 4_096;
 /// Rules of one configuration: directives and rules file together.
-pub const RULES_MAX: usize = 65_000;
+pub(crate) const RULES_MAX: usize = 65_000;
 /// Rules that `gabion_limit` may name at one level. Those of `gabion_domain` are not limited.
-pub const RULES_PER_REQUEST_MAX: usize = 16;
+pub(crate) const RULES_PER_REQUEST_MAX: usize = 16;
 /// Bindings of one rule, which are the variables or texts that make up its key.
-pub const BINDINGS_MAX: usize = 8;
+pub(crate) const BINDINGS_MAX: usize = 8;
 /// Attributes (named values of a request that rules read) that one configuration binds to
 /// variables.
-pub const BINDS_MAX: usize = 128;
+pub(crate) const BINDS_MAX: usize = 128;
 /// Default of `gabion_storage_max_key_bytes`: every value that nginx accepts is counted.
-pub const KEY_BYTES_DEFAULT: u64 = u64::MAX;
+pub(crate) const KEY_BYTES_DEFAULT: u64 = u64::MAX;
 /// Default of `gabion_storage_max_descriptor_bytes`: nginx's own buffers bound a request.
-pub const DESCRIPTOR_BYTES_DEFAULT: u64 = u64::MAX;
+pub(crate) const DESCRIPTOR_BYTES_DEFAULT: u64 = u64::MAX;
 /// Largest value of those two directives.
-pub const DESCRIPTOR_BYTES_MAX: u64 = 4 << 20;
+pub(crate) const DESCRIPTOR_BYTES_MAX: u64 = 4 << 20;
 /// Largest rules file.
-pub const RULES_FILE_BYTES_MAX: u64 = gabion_rule::limits::MAX_DOCUMENT_BYTES as u64;
+pub(crate) const RULES_FILE_BYTES_MAX: u64 = gabion_rule::limits::MAX_DOCUMENT_BYTES as u64;
 /// Default status of a rejected request.
 pub const REJECT_STATUS_DEFAULT: u16 = 429;
 /// Default content type of a rejection's body.
-pub const BODY_TYPE_DEFAULT: &str = "text/plain";
+pub(crate) const BODY_TYPE_DEFAULT: &str = "text/plain";
 /// Bytes of one request value that are logged.
-pub const LOGGED_VALUE_BYTES_MAX: usize = 256;
+pub(crate) const LOGGED_VALUE_BYTES_MAX: usize = 256;
 /// Bytes of a log line's text. nginx cuts lines at 2,048, and its prefix and `event=` must fit too.
 pub(crate) const LOGGED_TEXT_BYTES_MAX: usize = 1_900;
 /// Copies of the statistics, of which each worker uses one, so that workers do not share cache
 /// lines.
-pub const STAT_SHARDS: usize = 8;
+pub(crate) const STAT_SHARDS: usize = 8;
 /// Length of a tick of the lease's deadline, ms.
-pub const LEASE_TICK_MS: u64 = 10;
+pub(crate) const LEASE_TICK_MS: u64 = 10;
 /// How long a lease lasts without renewal, in ticks: 500 ms.
-pub const LEASE_TERM_TICKS: u32 = 50;
+pub(crate) const LEASE_TERM_TICKS: u32 = 50;
 /// How often a worker polls the lease, and the holder renews it.
-pub const LEASE_LOOK_MS: u64 = 100;
+pub(crate) const LEASE_LOOK_MS: u64 = 100;
 /// How long a worker waits for its driver to shut down.
-pub const LEAVE_PATIENCE_MS: u64 = 1_000;
+pub(crate) const LEAVE_PATIENCE_MS: u64 = 1_000;
 /// Pause before a worker's gossip restarts after a panic.
-pub const RETRY_AFTER_FAILURE_MS: u64 = 1_000;
+pub(crate) const RETRY_AFTER_FAILURE_MS: u64 = 1_000;
 /// How often the gossip worker publishes its status.
-pub const POST_EVERY_MS: u64 = 200;
+pub(crate) const POST_EVERY_MS: u64 = 200;
 /// Smallest buffer for that status. It takes an eighth of the zone, within these bounds.
-pub const BOARD_BYTES_MIN: u64 = 12 << 10;
+pub(crate) const BOARD_BYTES_MIN: u64 = 12 << 10;
 /// See [`BOARD_BYTES_MIN`].
-pub const BOARD_BYTES_MAX: u64 = 256 << 10;
+pub(crate) const BOARD_BYTES_MAX: u64 = 256 << 10;
 /// Rules with a Prometheus series of their own; the rest share one.
-pub const RULE_SERIES_MAX: usize = 512;
+pub(crate) const RULE_SERIES_MAX: usize = 512;
 /// Peers with a Prometheus series of their own. The JSON status lists as many as fit.
-pub const PEER_SERIES_MAX: usize = 256;
+pub(crate) const PEER_SERIES_MAX: usize = 256;
 /// Minimum interval between log lines of one kind about uncounted requests.
-pub const LOG_EVERY_S: u64 = 10;
+pub(crate) const LOG_EVERY_S: u64 = 10;
 /// Pause before a worker reconnects to the leader or looks for a list, or a new leader asks again.
 pub(crate) const EXACT_RETRY_MS: u64 = 5;
 /// How long a new leader waits for workers to register the grants that their requests still hold.

@@ -180,9 +180,11 @@ fn short(bytes: u64) -> String {
 }
 
 fn defaults() -> BTreeMap<&'static str, String> {
-    let (settings, level) = (Settings::default(), Level::default());
+    let settings = Settings::default();
+    let level = Level::default();
     let ms = |ns: u64| format!("{}ms", ns / 1_000_000);
-    let (tunables, exact) = (&settings.tunables, gabion_admit::exact::Timeout::default());
+    let tunables = &settings.tunables;
+    let exact = gabion_admit::exact::Timeout::default();
     let timeout = format!("min={} max={}", ms(exact.min_ns), ms(exact.max_ns));
     let reject_status = limits::REJECT_STATUS_DEFAULT.to_string();
     let cluster = settings.member.gossip.cluster().text().to_owned();

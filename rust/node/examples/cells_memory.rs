@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use gabion_node::{Config, Input, LimiterSpec, Node, Now, Tunables};
-use gabion_rule::Key;
+use gabion_rule::{ClusterTime, Key, Monotonic};
 use gabion_wire::{FLAG_INTRODUCTION, FrameWriter, Header, Hello, Scope, Section, decode};
 
 const UNIX: u64 = 1_800_000_000_000_000_000;
@@ -148,12 +148,13 @@ fn new_node() -> Node {
         limiters: vec![spec],
         tunables,
     };
-    Node::new(config, 1)
+    Node::new(config, Monotonic::from_nanos(1))
 }
 
 /// Adds a local count for every key, and prints the slowest single input.
 fn count_own(node: &mut Node, now: Now, epoch: u64, keys: u64) {
-    let (started, mut worst_ns) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut worst_ns = 0;
     for i in 0..keys {
         let at = Instant::now();
         node.handle(
@@ -173,15 +174,16 @@ fn count_own(node: &mut Node, now: Now, epoch: u64, keys: u64) {
 
 /// Expires everything three days later, and prints the slowest tick.
 fn expire(node: &mut Node, stored: u64) {
-    let (mut worst_ns, mut turns) = (0, 0u64);
+    let mut worst_ns = 0;
+    let mut turns = 0u64;
     for i in 0..1_000_000u64 {
-        let mono_ns = 4_000_000_000 + i * 1_000_000;
+        let mono = Monotonic::from_nanos(4_000_000_000 + i * 1_000_000);
         let at = Instant::now();
         node.handle(
             Input::Tick,
             Now {
-                mono_ns,
-                cluster_ns: UNIX + 3 * DAY_NS,
+                mono,
+                cluster: ClusterTime::from_nanos(UNIX + 3 * DAY_NS),
             },
         );
         worst_ns = worst_ns.max(at.elapsed().as_nanos());
@@ -201,15 +203,16 @@ fn main() {
         .unwrap_or(10_000_000);
     let mut node = new_node();
     let now = Now {
-        mono_ns: 1,
-        cluster_ns: UNIX,
+        mono: Monotonic::from_nanos(1),
+        cluster: ClusterTime::from_nanos(UNIX),
     };
     let mut remotes = [Remote::new(1), Remote::new(2)];
     let addrs: Vec<SocketAddr> = remotes.iter().map(|r| r.addr).collect();
     node.handle(Input::Peers(&addrs), now);
     remotes.iter_mut().for_each(|r| r.join(&mut node, now));
     assert_eq!(node.peers_up(), 2, "both remotes are verified");
-    let (before, epoch) = (resident_bytes(), UNIX / DAY_NS);
+    let before = resident_bytes();
+    let epoch = UNIX / DAY_NS;
     count_own(&mut node, now, epoch, keys);
     for remote in &mut remotes {
         let started = Instant::now();
@@ -220,13 +223,14 @@ fn main() {
     node.handle(
         Input::Tick,
         Now {
-            mono_ns: 2_000_000_000,
+            mono: Monotonic::from_nanos(2_000_000_000),
             ..now
         },
     );
     let total = node.remote_total(0, key(keys - 1), epoch);
     assert_eq!((total, node.stats().cells), (6, keys));
-    let (stored, resident) = (node.stats().cell_bytes, resident_bytes() - before);
+    let stored = node.stats().cell_bytes;
+    let resident = resident_bytes() - before;
     println!("{keys} keys x (own + 2 origins):");
     println!(
         "  in the store    {stored} bytes, {} per key",

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, Monotonic, RuleIdx};
 use gabion_wire::{KeyRing, Origin};
 
 use crate::differences::Differences;
@@ -54,10 +54,10 @@ pub struct Config {
 /// The two clocks of a member, read once per call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// Monotonic nanoseconds: deadlines, round trips.
-    pub mono_ns: u64,
-    /// Cluster time, nanoseconds of Unix time: epochs.
-    pub cluster_ns: u64,
+    /// For deadlines and round trips.
+    pub mono: Monotonic,
+    /// For epochs.
+    pub cluster: ClusterTime,
 }
 
 /// An event that the caller passes to the node.

@@ -69,7 +69,7 @@
 
 use std::collections::BTreeMap;
 
-use gabion_rule::RuleIdx;
+use gabion_rule::{Monotonic, RuleIdx};
 
 use crate::api::{LimiterSpec, Now};
 use crate::context::Context;
@@ -292,16 +292,16 @@ impl Estimate<'_> {
     /// after 1 to 2 s, or after several seconds with 100 ms round trips and many epochs. Like a
     /// frame that is lost twice, it is not covered by the bound.
     // defines: bnd-4, dis-14
-    fn lag_ns(&self, link: &Link, turn_ns: u64, now_ns: u64) -> u64 {
+    fn lag_ns(&self, link: &Link, turn_ns: u64, now: Monotonic) -> u64 {
         let one_way = link.tx().srtt_ns / 2 + link.tx().rttvar_ns();
         let mut lag = (turn_ns + self.floor_ns() + one_way) * self.forwarding.hops(self.cx);
         let rto_ns = link.tx().rto_ns(&self.cx.t);
-        if link.rx().gap_within(now_ns, 2 * rto_ns) {
+        if link.rx().gap_within(now, 2 * rto_ns) {
             lag += rto_ns; // a lost frame may need to be retransmitted
         }
         // `idle_heartbeat_ns` is the interval of keepalives, which `slow` stretches with
         // forwarding.
-        let silent = now_ns.saturating_sub(link.last_in_ns());
+        let silent = now.nanos_since(link.last_heard_at());
         if silent > self.cx.t.idle_heartbeat_ns * link.slow() + lag {
             return silent.max(lag);
         }
@@ -311,14 +311,14 @@ impl Estimate<'_> {
     /// What past stalls of the driver add to an update's age. A stall matters if it ended within
     /// that age plus the time for which the hit may have waited to be sent. Its excess over an idle
     /// turn counts twice, because it delays both collecting the hit and sending it.
-    fn stall_allowance_ns(&self, age_ns: u64, now_ns: u64) -> u64 {
-        let asleep_ns = self.stalls.absence_ns(self.cx.now.mono_ns, now_ns);
+    fn stall_allowance_ns(&self, age_ns: u64, now: Monotonic) -> u64 {
+        let asleep_ns = self.stalls.absence_ns(self.cx.now.mono, now);
         let waits_ns = self.cx.t.heartbeat_ns + self.floor_ns() + REST_TURN_NS + asleep_ns;
-        2 * self.stalls.stalled_ns(age_ns + waits_ns, now_ns)
+        2 * self.stalls.stalled_ns(age_ns + waits_ns, now)
     }
 
     /// Sorts the peers into reachable and unreachable ones, and finds the worst lags.
-    fn reach(&self, now_ns: u64) -> Reach {
+    fn reach(&self, now: Monotonic) -> Reach {
         let mut reach = Reach {
             unreachable: self.cx.peers_left_out,
             unreachable_ns: 0,
@@ -329,23 +329,23 @@ impl Estimate<'_> {
             unacknowledged_ns: 0,
         };
         // If the node was last called more than a turn ago, its driver is stalled right now.
-        let asleep_ns = self.stalls.absence_ns(self.cx.now.mono_ns, now_ns);
+        let asleep_ns = self.stalls.absence_ns(self.cx.now.mono, now);
         let is_stalled = asleep_ns > REST_TURN_NS;
         let busy_ns = if is_stalled { asleep_ns } else { BUSY_TURN_NS };
         let rest_ns = if is_stalled { asleep_ns } else { REST_TURN_NS };
         for link in self.membership.links().members() {
-            if !self.membership.is_reached(link, now_ns, self.cx) {
+            if !self.membership.is_reached(link, now, self.cx) {
                 reach.unreachable += 1;
-                let apart_ns = now_ns.saturating_sub(link.reached_ns());
+                let apart_ns = now.nanos_since(link.reached_at());
                 reach.unreachable_ns = reach.unreachable_ns.saturating_add(apart_ns);
                 continue;
             }
             reach.reached += 1;
-            let lag = self.lag_ns(link, busy_ns, now_ns);
-            let inward = self.lag_ns(link, rest_ns, now_ns);
+            let lag = self.lag_ns(link, busy_ns, now);
+            let inward = self.lag_ns(link, rest_ns, now);
             reach.inward_ns = reach.inward_ns.max(inward);
-            let unacked = self.replication.unacknowledged_ns(link, now_ns);
-            let unacked = unacked + self.stall_allowance_ns(unacked, now_ns);
+            let unacked = self.replication.unacknowledged_ns(link, now);
+            let unacked = unacked + self.stall_allowance_ns(unacked, now);
             reach.unacknowledged_ns = reach.unacknowledged_ns.max(unacked);
             // Until its ack is overdue, a row has probably arrived, and the usual lag applies.
             let late = unacked > link.tx().ack_within_ns(&self.cx.t);
@@ -385,20 +385,20 @@ impl Estimate<'_> {
         limiter: RuleIdx,
         spec: &LimiterSpec,
         reach: &Reach,
-        now_ns: u64,
+        now: Monotonic,
     ) -> RuleBound {
         let series = self.cx.limiters.series(limiter);
         let spec = &self.at_largest_limit(limiter, spec);
         let limit = u64::from(spec.limit);
-        let (held, waits) = self.held_back(spec, series, reach, now_ns);
+        let (held, waits) = self.held_back(spec, series, reach, now);
         let idle_milli = held * MILLI;
         // Sum over this member and its reachable peers, minus the smallest term: the last member to
         // admit knows its own hits.
         let mut sum = 0u64;
         let mut busy = 0u64;
         let mut least = u64::MAX;
-        let mut staleness_ns = reach.inward_ns.max(self.deferred_ns(spec, reach, now_ns));
-        for (origin, flow) in self.flows.of(limiter, now_ns) {
+        let mut staleness_ns = reach.inward_ns.max(self.deferred_ns(spec, reach, now));
+        for (origin, flow) in self.flows.of(limiter, now) {
             let Some(lag) = reach.lag_of(origin) else {
                 continue;
             };
@@ -416,7 +416,7 @@ impl Estimate<'_> {
             busy += 1;
             least = least.min(unseen);
             if origin == NO_ORIGIN {
-                let outward_ns = self.outward_ns(&flow, waits, reach, now_ns);
+                let outward_ns = self.outward_ns(&flow, waits, reach, now);
                 staleness_ns = staleness_ns.max(outward_ns);
             }
         }
@@ -429,10 +429,10 @@ impl Estimate<'_> {
             .saturating_add(idle_milli.saturating_mul(idle))
             .saturating_sub(least);
         let reached = all
-            .saturating_add(self.misdated_milli(limiter, reach, now_ns))
+            .saturating_add(self.misdated_milli(limiter, reach, now))
             .div_ceil(MILLI);
         // With counts missing, any peer may have admitted the limit unseen.
-        let lacks_counts = self.cx.cells.lacks_counts(limiter, self.cx.now.cluster_ns);
+        let lacks_counts = self.cx.cells.lacks_counts(limiter, self.cx.now.cluster);
         let unseen = reach.unreachable + if lacks_counts { reach.reached } else { 0 };
         let reached = if lacks_counts { 0 } else { reached };
         let refilled = refill_milli(series, reach.unreachable_ns).div_ceil(MILLI);
@@ -454,15 +454,15 @@ impl Estimate<'_> {
         spec: &LimiterSpec,
         series: Option<Interval>,
         reach: &Reach,
-        now_ns: u64,
+        now: Monotonic,
     ) -> (u64, bool) {
         let limit = u64::from(spec.limit);
         let share = share_hits(limit, spec.error_budget_ppm, self.cx.members);
-        let lately_ns = now_ns.saturating_sub(self.cx.t.heartbeat_ns + reach.unacknowledged_ns);
+        let lately = now.saturating_sub(self.cx.t.heartbeat_ns + reach.unacknowledged_ns);
         // A share of one hit normally makes every hit urgent. But a single hit may still wait if
         // its key is far from the limit, so that counts if it has happened lately.
         let batches =
-            self.replication.held_since(lately_ns) && is_far_from_limit(spec, 1, self.cx.members);
+            self.replication.held_since(lately) && is_far_from_limit(spec, 1, self.cx.members);
         let waits = share > 1 || batches;
         // A token bucket holds back a share in each interval that a heartbeat touches.
         let intervals = match series {
@@ -475,7 +475,7 @@ impl Estimate<'_> {
     /// Replaying a token bucket dates a hit up to an interval early, by a clock that may be off by
     /// the link's delay. That can forgive the refill in this time, or the hits in it if they are
     /// fewer.
-    fn misdated_milli(&self, limiter: RuleIdx, reach: &Reach, now_ns: u64) -> u64 {
+    fn misdated_milli(&self, limiter: RuleIdx, reach: &Reach, now: Monotonic) -> u64 {
         if reach.reached == 0 {
             return 0;
         }
@@ -484,7 +484,7 @@ impl Estimate<'_> {
         };
         let early_ns = series.width_ns + reach.inward_ns;
         // Hits per second x nanoseconds / 10^6 gives thousandths of a hit.
-        let hits = self.flows.of(limiter, now_ns).map(|(_, flow)| {
+        let hits = self.flows.of(limiter, now).map(|(_, flow)| {
             (flow.per_second().saturating_mul(early_ns) / MS).saturating_add(flow.burst_milli())
         });
         hits.fold(0, u64::saturating_add)
@@ -495,13 +495,13 @@ impl Estimate<'_> {
     ///
     /// If hits are batched (`waits`), the oldest may also have waited to be published: for up to a
     /// heartbeat, but not since before the current run of hits began.
-    fn outward_ns(&self, flow: &Flow, waits: bool, reach: &Reach, now_ns: u64) -> u64 {
+    fn outward_ns(&self, flow: &Flow, waits: bool, reach: &Reach, now: Monotonic) -> u64 {
         let heartbeat_ns = self.cx.t.heartbeat_ns;
-        let quiet_ns = now_ns.saturating_sub(flow.last_hit_ns);
+        let quiet_ns = now.nanos_since(flow.last_hit_at);
         if quiet_ns > heartbeat_ns.saturating_add(reach.unacknowledged_ns) {
             0
         } else if waits {
-            reach.unacknowledged_ns + heartbeat_ns.min(now_ns.saturating_sub(flow.first_hit_ns))
+            reach.unacknowledged_ns + heartbeat_ns.min(now.nanos_since(flow.first_hit_at))
         } else {
             reach.unacknowledged_ns
         }
@@ -509,9 +509,9 @@ impl Estimate<'_> {
 
     /// The maximum age of a hit in a deferred row; 0 unless rows were lately deferred, here or by a
     /// peer.
-    fn deferred_ns(&self, spec: &LimiterSpec, reach: &Reach, now_ns: u64) -> u64 {
-        let lately_ns = now_ns.saturating_sub(self.cx.t.heartbeat_ns + reach.unacknowledged_ns);
-        if self.replication.deferred.has_held(spec, lately_ns) {
+    fn deferred_ns(&self, spec: &LimiterSpec, reach: &Reach, now: Monotonic) -> u64 {
+        let lately = now.saturating_sub(self.cx.t.heartbeat_ns + reach.unacknowledged_ns);
+        if self.replication.deferred.has_held(spec, lately) {
             DEFERRAL_NS + reach.unacknowledged_ns
         } else {
             0
@@ -521,10 +521,10 @@ impl Estimate<'_> {
     /// The bounds of the configured limiters. Limiters that only keep the counts of removed rules
     /// have none.
     pub(crate) fn estimate(&self, now: Now) -> Bounds {
-        let reach = self.reach(now.mono_ns);
+        let reach = self.reach(now.mono);
         let rules = (0..self.cx.limiters.configured()).filter_map(|index| {
             let limiter = RuleIdx::try_from(index).ok()?;
-            Some(self.bound_of(limiter, self.cx.limiters.get(index)?, &reach, now.mono_ns))
+            Some(self.bound_of(limiter, self.cx.limiters.get(index)?, &reach, now.mono))
         });
         Bounds {
             rules: rules.collect(),

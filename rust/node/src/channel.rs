@@ -16,6 +16,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use gabion_rule::Monotonic;
 use gabion_wire::{Message, Segment};
 
 use crate::limits::{MS, SECOND};
@@ -64,7 +65,7 @@ pub(crate) struct Channel {
     /// Messages that have arrived out of order, by number.
     early: BTreeMap<u64, Message>,
     /// When the ack or the unsent messages must go out; `None` if there is neither.
-    send_ns: Option<u64>,
+    send_at: Option<Monotonic>,
     /// Set while a transmission is unanswered.
     timer: Option<Timer>,
     /// Whether this side has given up on the peer, and has not heard from it since.
@@ -75,18 +76,18 @@ pub(crate) struct Channel {
 #[derive(Clone, Copy, Debug)]
 struct Timer {
     /// When the wait for the current ack began.
-    since_ns: u64,
+    since: Monotonic,
     /// When to transmit again.
-    retry_ns: u64,
+    retry_at: Monotonic,
     /// The transmissions so far, including the first.
     tries: u32,
 }
 
 impl Timer {
-    fn start(now_ns: u64, round_trip_ns: u64) -> Timer {
+    fn start(now: Monotonic, round_trip_ns: u64) -> Timer {
         Timer {
-            since_ns: now_ns,
-            retry_ns: now_ns + 2 * round_trip_ns + RETRY_SLACK_NS,
+            since: now,
+            retry_at: now + 2 * round_trip_ns + RETRY_SLACK_NS,
             tries: 1,
         }
     }
@@ -94,7 +95,7 @@ impl Timer {
 
 /// What a channel needs from its node.
 pub(crate) struct Env<'e> {
-    pub(crate) now_ns: u64,
+    pub(crate) now: Monotonic,
     pub(crate) round_trip_ns: u64,
     /// The latest even generation that any channel of the node has taken.
     pub(crate) generation: &'e mut u64,
@@ -117,35 +118,39 @@ impl Channel {
     }
 
     /// Whether the peer should have answered by now.
-    pub(crate) fn is_overdue(&self, now_ns: u64) -> bool {
+    pub(crate) fn is_overdue(&self, now: Monotonic) -> bool {
         self.timer
-            .is_some_and(|timer| timer.tries > 1 && now_ns >= timer.since_ns + OVERDUE_NS)
+            .is_some_and(|timer| timer.tries > 1 && now >= timer.since + OVERDUE_NS)
     }
 
     /// Queues a message, or drops it if the stream is not open.
-    pub(crate) fn push(&mut self, message: Message, now_ns: u64) {
+    pub(crate) fn push(&mut self, message: Message, now: Monotonic) {
         // Any unacknowledged message already tests whether the peer is alive.
         if self.is_open() && (message != Message::Ping || self.queue.is_empty()) {
             self.queue.push_back(message);
             self.send_by(
-                now_ns,
+                now,
                 matches!(message, Message::Release { charged: true, .. }),
             );
         }
     }
 
     /// Schedules a segment, at once or, if it `may_wait`, within [`DELAY_NS`].
-    fn send_by(&mut self, now_ns: u64, may_wait: bool) {
-        let due_ns = if may_wait { now_ns + DELAY_NS } else { now_ns };
-        self.send_ns = Some(self.send_ns.map_or(due_ns, |earlier| earlier.min(due_ns)));
+    fn send_by(&mut self, now: Monotonic, may_wait: bool) {
+        let due_at = if may_wait { now + DELAY_NS } else { now };
+        self.send_at = Some(self.send_at.map_or(due_at, |earlier| earlier.min(due_at)));
     }
 
-    /// When there is next something to send; `u64::MAX` for never.
-    pub(crate) fn due_ns(&self) -> u64 {
+    /// When there is next something to send; `Monotonic::MAX` for never.
+    pub(crate) fn due_at(&self) -> Monotonic {
         // A channel that is not open must send a first segment, to state its generation.
-        let idle_ns = if self.is_open() { u64::MAX } else { 0 };
-        let retry_ns = self.timer.map_or(idle_ns, |timer| timer.retry_ns);
-        self.send_ns.map_or(retry_ns, |due_ns| due_ns.min(retry_ns))
+        let idle_at = if self.is_open() {
+            Monotonic::MAX
+        } else {
+            Monotonic::ZERO
+        };
+        let retry_at = self.timer.map_or(idle_at, |timer| timer.retry_at);
+        self.send_at.map_or(retry_at, |due_at| due_at.min(retry_at))
     }
 
     /// Whether the segment shows that the peer has given up on this member: it starts a new, odd
@@ -181,7 +186,7 @@ impl Channel {
             // The ack may wait, unless it reports a gap or a duplicate, or answers a ping.
             let is_next = is_current && segment.first == self.received;
             self.send_by(
-                env.now_ns,
+                env.now,
                 is_next && !segment.messages.contains(&Message::Ping),
             );
         }
@@ -194,7 +199,7 @@ impl Channel {
         if let Some(fresh) = fresh.ok().filter(|n| (1..=self.queue.len()).contains(n)) {
             // The ack opens the window for messages that were waiting.
             if self.queue.len() > WINDOW {
-                self.send_by(env.now_ns, false);
+                self.send_by(env.now, false);
             }
             self.queue.drain(..fresh);
             if self.queue.is_empty() {
@@ -203,7 +208,7 @@ impl Channel {
             }
             self.acked = segment.received;
             self.sent = self.sent.saturating_sub(fresh);
-            self.timer = (self.sent > 0).then(|| Timer::start(env.now_ns, env.round_trip_ns));
+            self.timer = (self.sent > 0).then(|| Timer::start(env.now, env.round_trip_ns));
         }
         // Duplicates and messages beyond the window are dropped. The rest wait in `early` until all
         // messages before them have been delivered.
@@ -219,7 +224,7 @@ impl Channel {
 
     /// The next segment, if one is due or waiting. Its messages take at most `bytes`.
     pub(crate) fn transmit(&mut self, mut bytes: usize, env: &mut Env<'_>) -> Option<Segment> {
-        if self.send_ns.is_none() && self.due_ns() > env.now_ns {
+        if self.send_at.is_none() && self.due_at() > env.now {
             return None;
         }
         self.retry(env);
@@ -236,10 +241,10 @@ impl Channel {
         self.sent += messages.len();
         // If the frame was too small for all that the window allows, the next segment is due at
         // once.
-        self.send_ns = (self.sent < self.queue.len().min(WINDOW)).then_some(env.now_ns);
+        self.send_at = (self.sent < self.queue.len().min(WINDOW)).then_some(env.now);
         // A first segment is repeated too, until the peer answers it.
         if self.sent > 0 || !self.is_open() {
-            let first_try = Timer::start(env.now_ns, env.round_trip_ns);
+            let first_try = Timer::start(env.now, env.round_trip_ns);
             self.timer.get_or_insert(first_try);
         }
         Some(Segment {
@@ -253,10 +258,10 @@ impl Channel {
 
     /// If the timer has run out, goes back to the first unacknowledged message or gives up.
     fn retry(&mut self, env: &mut Env<'_>) {
-        let Some(mut timer) = self.timer.filter(|timer| timer.retry_ns <= env.now_ns) else {
+        let Some(mut timer) = self.timer.filter(|timer| timer.retry_at <= env.now) else {
             return;
         };
-        let timed_out = timer.tries >= SILENT_TRIES && env.now_ns - timer.since_ns >= SILENT_NS;
+        let timed_out = timer.tries >= SILENT_TRIES && env.now - timer.since >= SILENT_NS;
         if self.is_open() && (timed_out || self.queue.len() > QUEUE_MAX) {
             env.events.push_back(Event::Closed(self.member));
             *self = Channel::new(self.member, env.generation);
@@ -271,7 +276,7 @@ impl Channel {
         } else {
             env.round_trip_ns + backoff_ns
         };
-        timer.retry_ns = env.now_ns + delay_ns;
+        timer.retry_at = env.now + delay_ns;
         timer.tries = timer.tries.saturating_add(1);
         self.timer = Some(timer);
         self.sent = 0;

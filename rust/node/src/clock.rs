@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 mod hosts;
 
+use gabion_rule::{ClusterTime, Monotonic};
+
 use crate::api::Now;
 use crate::limits::{MS, SECOND, Tunables};
 use hosts::Hosts;
@@ -38,7 +40,7 @@ pub(crate) struct Sample {
     pub(crate) offset_ns: i64,
     /// The round trip of the measurement. The offset's error is at most half of it.
     pub(crate) rtt_ns: u64,
-    at_ns: u64,
+    taken_at: Monotonic,
 }
 
 /// Offsets of peers relative to this member's cluster clock, and what was corrected so far.
@@ -49,14 +51,14 @@ pub(crate) struct Clock {
     /// Sum of all corrections.
     offset_ns: i64,
     /// When the next adjustment is due, and when the last one was made.
-    next_ns: Option<u64>,
-    last_ns: u64,
+    next_at: Option<Monotonic>,
+    last_at: Monotonic,
     /// Offsets above this are stepped.
     step_ns: i64,
     /// The fastest gradual correction, in parts per million of elapsed time.
     slew_ppm: i64,
     /// When the last *large* step happened, which is one beyond `step_ns`; 0 for never.
-    settled_ns: u64,
+    settled_at: Monotonic,
     /// This member's node id.
     node: u64,
     /// The wall clocks and the clock ages of this member and its peers.
@@ -80,17 +82,17 @@ pub(crate) struct Correction {
 }
 
 impl Clock {
-    pub(crate) fn new(t: &Tunables, smallest_epoch_ns: u64, node: u64, now_ns: u64) -> Clock {
+    pub(crate) fn new(t: &Tunables, smallest_epoch_ns: u64, node: u64, now: Monotonic) -> Clock {
         let mut clock = Clock {
             peers: BTreeMap::new(),
             offset_ns: 0,
-            next_ns: None,
-            last_ns: 0,
+            next_at: None,
+            last_at: Monotonic::ZERO,
             step_ns: 0,
             slew_ppm: 0,
-            settled_ns: 0,
+            settled_at: Monotonic::ZERO,
             node,
-            hosts: Hosts::new(now_ns),
+            hosts: Hosts::new(now),
             ties: 0,
             compared: false,
         };
@@ -111,8 +113,8 @@ impl Clock {
         self.offset_ns
     }
 
-    pub(crate) fn deadline_ns(&self) -> Option<u64> {
-        self.next_ns
+    pub(crate) fn deadline(&self) -> Option<Monotonic> {
+        self.next_at
     }
 
     /// Records a peer's clock minus this member's, with the round-trip time that bounds the error.
@@ -121,22 +123,22 @@ impl Clock {
     /// ack measured, minus the local clock. Eight samples per peer are kept for 20 s, and the
     /// sample with the lowest round trip is used, because its error is the smallest.
     // defines: time-1
-    pub(crate) fn sample(&mut self, peer: u64, offset_ns: i64, rtt_ns: u64, now_ns: u64) {
+    pub(crate) fn sample(&mut self, peer: u64, offset_ns: i64, rtt_ns: u64, now: Monotonic) {
         if self.peers.is_empty() {
-            self.schedule(now_ns, FIRST_ADJUST_NS);
+            self.schedule(now, FIRST_ADJUST_NS);
         }
         let samples = self.peers.entry(peer).or_default();
         let new = Sample {
             offset_ns,
             rtt_ns,
-            at_ns: now_ns,
+            taken_at: now,
         };
         // A sample is off by at most half its round trip. If it contradicts an older one, the
         // peer's clock has been stepped since, and the older one is dropped.
         samples.retain(|old| {
             let bound = (old.rtt_ns + rtt_ns) / 2 + MS;
             old.offset_ns.abs_diff(offset_ns) <= bound
-                && now_ns.saturating_sub(old.at_ns) < SAMPLE_LIFE_NS
+                && now.nanos_since(old.taken_at) < SAMPLE_LIFE_NS
         });
         if samples.len() == SAMPLES {
             samples.remove(0);
@@ -145,16 +147,16 @@ impl Clock {
     }
 
     /// Makes an adjustment due within `wait_ns`.
-    fn schedule(&mut self, now_ns: u64, wait_ns: u64) {
-        if self.next_ns.is_none() {
-            self.last_ns = now_ns;
+    fn schedule(&mut self, now: Monotonic, wait_ns: u64) {
+        if self.next_at.is_none() {
+            self.last_at = now;
         }
-        self.next_ns = Some(self.next_ns.unwrap_or(u64::MAX).min(now_ns + wait_ns));
+        self.next_at = Some(self.next_at.unwrap_or(Monotonic::MAX).min(now + wait_ns));
     }
 
     /// Records a reading of the host's clock; true when peers need a new report.
     pub(crate) fn read_host(&mut self, host_ns: u64, now: Now) -> bool {
-        self.schedule(now.mono_ns, ADJUST_EVERY_NS);
+        self.schedule(now.mono, ADJUST_EVERY_NS);
         self.hosts.read(host_ns, now)
     }
 
@@ -162,21 +164,20 @@ impl Clock {
     pub(crate) fn report(&self, now: Now) -> (i64, u64) {
         (
             self.hosts.offset_ms(now),
-            self.hosts.own_age_ns(now.mono_ns) / MS,
+            self.hosts.own_age_ns(now.mono) / MS,
         )
     }
 
-    /// Records a peer's [`Clock::report`], which it sent at its cluster time `sent_ns`.
+    /// Records a peer's [`Clock::report`], which it sent at `sent_at` on its own clock.
     pub(crate) fn on_report(
         &mut self,
         peer: u64,
         offset_ms: i64,
         age_ms: u64,
-        sent_ns: u64,
-        now_ns: u64,
+        sent_at: ClusterTime,
+        now: Monotonic,
     ) {
-        self.hosts
-            .on_report(peer, offset_ms, age_ms, sent_ns, now_ns);
+        self.hosts.on_report(peer, offset_ms, age_ms, sent_at, now);
     }
 
     /// Forgets the reports of all members but these.
@@ -186,8 +187,8 @@ impl Clock {
 
     /// Whether `peer`'s clock is more than a second older than this member's. False if its age is
     /// unknown. The node uses this to leave a job to the longest-running member.
-    pub(crate) fn is_junior_to(&self, peer: u64, now_ns: u64) -> bool {
-        self.hosts.age_ns(peer, now_ns) > Some(self.hosts.own_age_ns(now_ns) + SECOND)
+    pub(crate) fn is_junior_to(&self, peer: u64, now: Monotonic) -> bool {
+        self.hosts.age_ns(peer, now) > Some(self.hosts.own_age_ns(now) + SECOND)
     }
 
     /// Whether the last adjustment found the cluster split evenly between two times.
@@ -211,8 +212,8 @@ impl Clock {
     }
 
     /// When the last large step happened. Skew warnings wait for some time after it.
-    pub(crate) fn settled_ns(&self) -> u64 {
-        self.settled_ns
+    pub(crate) fn settled_at(&self) -> Monotonic {
+        self.settled_at
     }
 
     /// The correction due now, if any. The first is due 50 ms after the first sample, and then one
@@ -238,29 +239,28 @@ impl Clock {
         published: bool,
         members: usize,
     ) -> Option<Correction> {
-        let now_ns = now.mono_ns;
-        if self.next_ns.is_none_or(|n| n > now_ns) {
+        if self.next_at.is_none_or(|n| n > now.mono) {
             return None;
         }
         for samples in self.peers.values_mut() {
-            samples.retain(|s| now_ns.saturating_sub(s.at_ns) < SAMPLE_LIFE_NS);
+            samples.retain(|s| now.mono.nanos_since(s.taken_at) < SAMPLE_LIFE_NS);
         }
         self.peers.retain(|_, s| !s.is_empty());
-        let elapsed = now_ns.saturating_sub(self.last_ns);
-        self.last_ns = now_ns;
-        self.next_ns = (!self.peers.is_empty()).then_some(now_ns + ADJUST_EVERY_NS);
+        let elapsed = now.mono.nanos_since(self.last_at);
+        self.last_at = now.mono;
+        self.next_at = (!self.peers.is_empty()).then_some(now.mono + ADJUST_EVERY_NS);
         let mut trips: Vec<u64> = self.estimates().map(|(_, best)| best.rtt_ns).collect();
         trips.sort_unstable();
         let noise = trips.get(trips.len() / 2).copied().unwrap_or(0);
         let noise = i64::try_from(noise).unwrap_or(i64::MAX);
-        let by = self.consensus(noise, now_ns);
+        let by = self.consensus(noise, now.mono);
         // A member that is not yet heard from, or whose age is unknown, could decide a tie.
         let undecided = (1..=TIE_WAIT_ROUNDS).contains(&self.ties)
             && (self.peers.len() + 1 < members
                 || self
                     .peers
                     .keys()
-                    .any(|peer| self.hosts.age_ns(*peer, now_ns).is_none()));
+                    .any(|peer| self.hosts.age_ns(*peer, now.mono).is_none()));
         let by = if undecided { 0 } else { by };
         // In a new cluster, a majority of the hosts' wall clocks can overrule the median.
         let newest = self.peers.iter();
@@ -268,12 +268,12 @@ impl Clock {
         let by = self.hosts.overrule(by, newest, members, now).unwrap_or(by);
         let far = by.abs() > self.step_ns.max(noise).max(DEAD_BAND_NS);
         // Peers may have stepped at the same time, so the remaining offset is stepped too.
-        let settling = self.settled_ns > 0 && now_ns < self.settled_ns + SETTLE_NS;
+        let settling = self.settled_at > Monotonic::ZERO && now.mono < self.settled_at + SETTLE_NS;
         let step = far
             || (settling && by.abs() > noise.max(MS_I64))
             || (!published && by.abs() > noise.max(DEAD_BAND_NS));
         if far {
-            self.settled_ns = now_ns.max(1);
+            self.settled_at = now.mono.max(Monotonic::from_nanos(1));
         }
         let by = if step { by } else { self.slewed(by, elapsed) };
         self.compared = !far && !undecided && !self.peers.is_empty();
@@ -312,7 +312,7 @@ impl Clock {
     /// clock. New members with wrong clocks therefore have no effect unless they are the majority.
     /// spec: time-6
     // spec: time-2
-    fn consensus(&mut self, noise_ns: i64, now_ns: u64) -> i64 {
+    fn consensus(&mut self, noise_ns: i64, now: Monotonic) -> i64 {
         let peers = self.estimates().map(|(_, best)| best.offset_ns);
         let mut offsets: Vec<i64> = peers.chain([0]).collect();
         offsets.sort_unstable();
@@ -322,7 +322,7 @@ impl Clock {
             self.ties = 0;
             return low + (high - low) / 2;
         }
-        let senior = self.senior_offset(now_ns);
+        let senior = self.senior_offset(now);
         self.ties = self.ties.saturating_add(1);
         // The oldest clock only chooses a side. If it is an outlier, nobody follows it beyond the
         // middle two.
@@ -330,14 +330,14 @@ impl Clock {
     }
 
     /// The offset of the member with the oldest clock; among equals, of the lowest node id.
-    fn senior_offset(&self, now_ns: u64) -> i64 {
+    fn senior_offset(&self, now: Monotonic) -> i64 {
         let peers = self.estimates().filter_map(|(id, best)| {
             // A reported age was already half a round trip old when it arrived.
-            let age_ns = self.hosts.age_ns(id, now_ns)?;
+            let age_ns = self.hosts.age_ns(id, now)?;
             Some((age_ns.saturating_add(best.rtt_ns / 2), id, best.offset_ns))
         });
         let members: Vec<_> = peers
-            .chain([(self.hosts.own_age_ns(now_ns), self.node, 0)])
+            .chain([(self.hosts.own_age_ns(now), self.node, 0)])
             .collect();
         let oldest = members.iter().map(|(age, ..)| *age).max().unwrap_or(0);
         // The margin starts to grow once the tie has outlasted the wait for missing members.
@@ -377,25 +377,18 @@ mod tests {
         let t = Tunables::default();
         let mut truth = at.to_vec();
         let mut clocks: Vec<Clock> = (0..at.len() as u64)
-            .map(|id| Clock::new(&t, SECOND, id, 0))
+            .map(|id| Clock::new(&t, SECOND, id, Monotonic::ZERO))
             .collect();
         let mut steps = 0;
         for round in 0..seconds * 2 {
-            let now = round * SECOND / 2;
+            let now = at_time(round * SECOND / 2);
             for i in 0..truth.len() {
                 for j in (0..truth.len()).filter(|j| *j != i) {
-                    clocks[i].sample(j as u64, truth[j] - truth[i], MS, now);
-                    clocks[i].on_report(j as u64, 0, now / MS, now, now);
+                    clocks[i].sample(j as u64, truth[j] - truth[i], MS, now.mono);
+                    clocks[i].on_report(j as u64, 0, now.mono.as_millis(), now.cluster, now.mono);
                 }
                 let before = clocks[i].offset_ns();
-                if let Some(c) = clocks[i].adjust(
-                    Now {
-                        mono_ns: now,
-                        cluster_ns: now,
-                    },
-                    published,
-                    at.len(),
-                ) {
+                if let Some(c) = clocks[i].adjust(now, published, at.len()) {
                     truth[i] += c.offset_ns - before;
                     steps += u64::from(c.step);
                 }
@@ -430,34 +423,45 @@ mod tests {
         assert!(end[..3].iter().all(|e| e.abs() <= DEAD_BAND_NS));
     }
 
-    fn at(mono_ns: u64) -> Now {
+    fn at_time(ns: u64) -> Now {
         Now {
-            mono_ns,
-            cluster_ns: mono_ns,
+            mono: Monotonic::from_nanos(ns),
+            cluster: ClusterTime::from_nanos(ns),
         }
     }
 
     #[test]
     fn a_tie_is_not_settled_before_the_peer_has_reported_its_age() {
         let hour = 3_600 * SECOND as i64;
-        let mut clock = Clock::new(&Tunables::default(), SECOND, 0, 0);
-        clock.sample(1, hour, MS, 0);
-        assert_eq!(clock.adjust(at(FIRST_ADJUST_NS), false, 2), None);
+        let mut clock = Clock::new(&Tunables::default(), SECOND, 0, Monotonic::ZERO);
+        clock.sample(1, hour, MS, Monotonic::ZERO);
+        assert_eq!(clock.adjust(at_time(FIRST_ADJUST_NS), false, 2), None);
         assert!(!clock.is_compared(), "the member would report ready");
-        clock.on_report(1, 0, 5_000, hour as u64 + SECOND, SECOND);
-        let correction = clock.adjust(at(2 * SECOND), false, 2);
+        clock.on_report(
+            1,
+            0,
+            5_000,
+            ClusterTime::from_nanos(hour as u64 + SECOND),
+            Monotonic::from_nanos(SECOND),
+        );
+        let correction = clock.adjust(at_time(2 * SECOND), false, 2);
         assert_eq!(correction.map(|c| c.offset_ns), Some(hour));
     }
 
     #[test]
     fn a_member_of_a_new_cluster_steps_back_after_its_monotonic_clock_has_jumped() {
-        let mut clock = Clock::new(&Tunables::default(), SECOND, 0, 0);
-        clock.read_host(0, at(0));
+        let mut clock = Clock::new(&Tunables::default(), SECOND, 0, Monotonic::ZERO);
+        clock.read_host(0, at_time(0));
         for peer in [1, 2] {
-            clock.on_report(peer, 0, 0, 0, 0);
-            clock.sample(peer, -6 * SECOND as i64, MS, 7 * SECOND);
+            clock.on_report(peer, 0, 0, ClusterTime::ZERO, Monotonic::ZERO);
+            clock.sample(
+                peer,
+                -6 * SECOND as i64,
+                MS,
+                Monotonic::from_nanos(7 * SECOND),
+            );
         }
-        let correction = clock.adjust(at(7 * SECOND), true, 3);
+        let correction = clock.adjust(at_time(7 * SECOND), true, 3);
         assert_eq!(correction.map(|c| c.offset_ns), Some(-6 * SECOND as i64));
     }
 

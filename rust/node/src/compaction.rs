@@ -16,6 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use gabion_rule::{ClusterTime, Monotonic};
 use gabion_wire::Origin;
 
 use crate::incarnation::{DATED, dated_incarnation};
@@ -39,13 +40,13 @@ const PROTECTED_MAX: usize = 8_192;
 #[derive(Debug)]
 struct Settled {
     digest: u64,
-    since_ns: u64,
+    since: Monotonic,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Compactor {
     /// For each incarnation that may still be running, when its protection ends.
-    protected: BTreeMap<u64, u64>,
+    protected: BTreeMap<u64, Monotonic>,
     /// The origins of the last review.
     settled: BTreeMap<Origin, Settled>,
     /// Whether this member runs without gossip.
@@ -58,17 +59,17 @@ impl Compactor {
     }
 
     /// Protects an incarnation for an hour from now.
-    pub(crate) fn note_alive(&mut self, incarnation: u64, now_ns: u64) {
+    pub(crate) fn note_alive(&mut self, incarnation: u64, now: Monotonic) {
         if self.protected.len() < PROTECTED_MAX || self.protected.contains_key(&incarnation) {
-            self.protected.insert(incarnation, now_ns + SILENT_NS);
+            self.protected.insert(incarnation, now + SILENT_NS);
         }
     }
 
     /// Shortens the protection of a member that sent a leave message or was replaced at its
     /// address.
-    pub(crate) fn note_exit(&mut self, incarnation: u64, now_ns: u64) {
-        if let Some(until_ns) = self.protected.get_mut(&incarnation) {
-            *until_ns = now_ns + SETTLE_NS;
+    pub(crate) fn note_exit(&mut self, incarnation: u64, now: Monotonic) {
+        if let Some(until) = self.protected.get_mut(&incarnation) {
+            *until = now + SETTLE_NS;
         }
     }
 
@@ -78,9 +79,9 @@ impl Compactor {
         &mut self,
         digests: BTreeMap<Origin, u64>,
         has_peers: bool,
-        now_ns: u64,
+        now: Monotonic,
     ) -> Vec<Origin> {
-        self.protected.retain(|_, until_ns| now_ns < *until_ns);
+        self.protected.retain(|_, until| now < *until);
         // An origin whose counts have changed or gone starts its wait again.
         self.settled
             .retain(|origin, settled| digests.get(origin) == Some(&settled.digest));
@@ -93,12 +94,9 @@ impl Compactor {
         };
         let mut eligible = Vec::new();
         for (origin, digest) in digests {
-            let first_seen = Settled {
-                digest,
-                since_ns: now_ns,
-            };
-            let since_ns = self.settled.entry(origin).or_insert(first_seen).since_ns;
-            if now_ns >= since_ns + wait_ns && !self.protected.contains_key(&origin.incarnation) {
+            let first_seen = Settled { digest, since: now };
+            let since = self.settled.entry(origin).or_insert(first_seen).since;
+            if now >= since + wait_ns && !self.protected.contains_key(&origin.incarnation) {
                 eligible.push(origin);
             }
         }
@@ -118,14 +116,17 @@ impl Compactor {
         &self,
         eligible: &[Origin],
         me: Origin,
-        cluster_ns: u64,
+        now: ClusterTime,
     ) -> Vec<Range<u64>> {
         let Some(newest) = eligible.iter().map(|origin| origin.incarnation).max() else {
             return Vec::new();
         };
         // The lowest incarnation that a member could have drawn an hour ago, or the newest eligible
         // one if that is lower.
-        let end = newest.min(dated_incarnation(cluster_ns.saturating_sub(SILENT_NS), 0));
+        let end = newest.min(dated_incarnation(
+            now.saturating_sub(SILENT_NS).as_nanos(),
+            0,
+        ));
         // `review` returns the origins in order, which the search needs.
         let ineligible = self
             .settled
@@ -158,10 +159,10 @@ mod tests {
     #[test]
     fn origins_that_vanished_or_still_count_are_spared() {
         let mut compactor = Compactor::default();
-        compactor.note_alive(4, 0);
-        compactor.note_alive(5, 0);
-        compactor.note_exit(4, 0);
-        for (now_ns, has_peers, last) in [
+        compactor.note_alive(4, Monotonic::ZERO);
+        compactor.note_alive(5, Monotonic::ZERO);
+        compactor.note_exit(4, Monotonic::ZERO);
+        for (elapsed_ns, has_peers, last) in [
             (0, true, 0),
             (SETTLE_NS, false, 0),
             (SETTLE_NS, true, 4),
@@ -174,10 +175,14 @@ mod tests {
                         node: 1,
                         incarnation,
                     },
-                    incarnation / 6 * now_ns,
+                    incarnation / 6 * elapsed_ns,
                 )
             };
-            let eligible = compactor.review((1..=6).map(digest).collect(), has_peers, now_ns);
+            let eligible = compactor.review(
+                (1..=6).map(digest).collect(),
+                has_peers,
+                Monotonic::from_nanos(elapsed_ns),
+            );
             assert!(
                 eligible
                     .iter()

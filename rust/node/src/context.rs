@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use gabion_rule::RuleIdx;
+use gabion_rule::{ClusterTime, Monotonic, RuleIdx};
 use gabion_wire::Origin;
 
 use crate::api::{Config, Effect, LimiterSpec, Note, Now};
@@ -47,15 +47,18 @@ pub(crate) struct Context {
 pub(crate) fn is_future(spec: &LimiterSpec, epoch: u64, t: &Tunables, now: Now) -> bool {
     // A token bucket's epoch encodes an interval, which has its own start and width.
     let (epoch, epoch_ns) = match Interval::of(epoch) {
-        Some(interval) => (interval.start_ns / interval.width_ns, interval.width_ns),
+        Some(interval) => (
+            interval.start.as_nanos() / interval.width_ns,
+            interval.width_ns,
+        ),
         None => (epoch, spec.epoch_ns),
     };
     let ahead = t.max_skew_ns.div_ceil(epoch_ns).min(FUTURE_EPOCHS_MAX);
-    epoch > (now.cluster_ns / epoch_ns).saturating_add(ahead)
+    epoch > (now.cluster.as_nanos() / epoch_ns).saturating_add(ahead)
 }
 
 impl Context {
-    pub(crate) fn new(config: Config, now_ns: u64) -> Self {
+    pub(crate) fn new(config: Config, now: Monotonic) -> Self {
         let limiters = Limiters::new(config.limiters);
         let t = config.tunables;
         Context {
@@ -64,9 +67,9 @@ impl Context {
                 incarnation: config.incarnation,
             },
             now: Now {
-                mono_ns: now_ns,
+                mono: now,
                 // A placeholder until the first call supplies cluster time.
-                cluster_ns: now_ns,
+                cluster: ClusterTime::from_nanos(now.as_nanos()),
             },
             members: 1,
             peers_left_out: 0,
@@ -88,7 +91,7 @@ impl Context {
     }
 
     pub(crate) fn note(&mut self, note: Note) {
-        if !self.outbox.note(note, self.now.mono_ns) {
+        if !self.outbox.note(note, self.now.mono) {
             self.stats.effects_dropped += 1;
         }
     }
@@ -149,10 +152,10 @@ impl Context {
         // A token bucket's interval has no wire name if the limiter is no token bucket here. Such
         // an epoch is refused as if it were too far ahead.
         let unnamed = self.limiters.wire_name(limiter, epoch).is_none();
-        let (_, drop_ns) = self.cells.deadlines_ns(limiter, epoch);
+        let (_, drop_at) = self.cells.deadlines(limiter, epoch);
         Some(if unnamed || is_future(spec, epoch, &self.t, self.now) {
             Ordering::Greater
-        } else if drop_ns <= self.now.cluster_ns {
+        } else if drop_at <= self.now.cluster {
             Ordering::Less
         } else {
             Ordering::Equal
@@ -165,8 +168,8 @@ impl Context {
         if usize::from(limiter) >= self.limiters.len() {
             return false;
         }
-        let until_ns = self.cells.needed_until_ns(limiter, epoch);
-        until_ns > self.now.cluster_ns.saturating_add(self.t.idle_heartbeat_ns)
+        let until = self.cells.needed_until(limiter, epoch);
+        until > self.now.cluster.saturating_add(self.t.idle_heartbeat_ns)
     }
 
     /// Resolves a limiter's wire name. If it is unknown or the epoch is not accepted, counts `rows`

@@ -5,8 +5,7 @@ use gabion_rule::RuleIdx;
 
 use crate::limits::MAX_DIFFERENCES;
 
-/// How one peer's limiters differ from this member's. Each list has at most
-/// [`MAX_DIFFERENCES`] entries.
+/// How one peer's limiters differ from this member's. Each list has at most 64 entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Differences {
     /// Limiters that both have with different settings, with the peer's digest.

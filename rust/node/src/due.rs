@@ -4,16 +4,18 @@
 //! Links are grouped into blocks, each with its minimum, so idle links cost little in a large
 //! cluster.
 
+use gabion_rule::Monotonic;
+
 /// Links per block.
 const BLOCK: usize = 16;
 
-/// The deadlines of links, in monotonic nanoseconds; `u64::MAX` means never.
+/// The deadlines of links; `Monotonic::MAX` means never.
 #[derive(Debug, Default)]
 pub(crate) struct Due {
     /// Indexed by link id.
-    links: Vec<u64>,
+    links: Vec<Monotonic>,
     /// The earliest deadline of each block.
-    blocks: Vec<u64>,
+    blocks: Vec<Monotonic>,
     stale: bool,
 }
 
@@ -28,7 +30,7 @@ impl Due {
     }
 
     /// Replaces all deadlines.
-    pub(crate) fn set_all(&mut self, times: impl Iterator<Item = u64>) {
+    pub(crate) fn set_all(&mut self, times: impl Iterator<Item = Monotonic>) {
         self.stale = false;
         self.links.clear();
         self.links.extend(times);
@@ -41,32 +43,32 @@ impl Due {
     }
 
     /// The deadline of a link.
-    pub(crate) fn at(&self, link_id: usize) -> u64 {
+    pub(crate) fn at(&self, link_id: usize) -> Monotonic {
         self.links[link_id]
     }
 
     /// Updates one link's deadline.
-    pub(crate) fn set(&mut self, link_id: usize, ns: u64) {
-        self.links[link_id] = ns;
+    pub(crate) fn set(&mut self, link_id: usize, deadline: Monotonic) {
+        self.links[link_id] = deadline;
         let block = link_id / BLOCK;
         let links = self.links[block * BLOCK..].chunks(BLOCK).next();
-        self.blocks[block] = links.map_or(u64::MAX, soonest);
+        self.blocks[block] = links.map_or(Monotonic::MAX, soonest);
     }
 
     /// The earliest deadline.
-    pub(crate) fn soonest(&self) -> Option<u64> {
+    pub(crate) fn soonest(&self) -> Option<Monotonic> {
         self.blocks.iter().copied().min()
     }
 
-    /// The first link in `from..end` that is due at `now_ns`.
-    pub(crate) fn next(&self, from: usize, end: usize, now_ns: u64) -> Option<usize> {
+    /// The first link in `from..end` that is due at `now`.
+    pub(crate) fn next(&self, from: usize, end: usize, now: Monotonic) -> Option<usize> {
         let end = end.min(self.links.len());
         let mut link_id = from;
         while link_id < end {
             let block = link_id / BLOCK;
             let last = ((block + 1) * BLOCK).min(end);
-            if self.blocks[block] <= now_ns
-                && let Some(found) = (link_id..last).find(|link_id| self.links[*link_id] <= now_ns)
+            if self.blocks[block] <= now
+                && let Some(found) = (link_id..last).find(|link_id| self.links[*link_id] <= now)
             {
                 return Some(found);
             }
@@ -76,8 +78,8 @@ impl Due {
     }
 }
 
-fn soonest(times: &[u64]) -> u64 {
-    times.iter().copied().min().unwrap_or(u64::MAX)
+fn soonest(times: &[Monotonic]) -> Monotonic {
+    times.iter().copied().min().unwrap_or(Monotonic::MAX)
 }
 
 #[cfg(test)]
@@ -85,22 +87,28 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
+    fn time() -> impl Strategy<Value = Monotonic> {
+        (0u64..20).prop_map(Monotonic::from_nanos)
+    }
+
     proptest! {
         #[test]
         fn queries_agree_with_a_full_scan(
-            times in proptest::collection::vec(0u64..20, 0..70),
-            changes in proptest::collection::vec((0usize..70, 0u64..20), 0..40),
-            asked in (0usize..80, 0usize..80, 0u64..20),
+            times in proptest::collection::vec(time(), 0..70),
+            changes in proptest::collection::vec((0usize..70, time()), 0..40),
+            asked in (0usize..80, 0usize..80, time()),
         ) {
-            let (mut due, mut plain) = (Due::default(), times.clone());
+            let mut due = Due::default();
+            let mut plain = times.clone();
             due.set_all(times.iter().copied());
-            for (link_id, ns) in changes.into_iter().filter(|(link_id, _)| *link_id < times.len()) {
-                due.set(link_id, ns);
-                plain[link_id] = ns;
+            let known = changes.into_iter().filter(|(link_id, _)| *link_id < times.len());
+            for (link_id, deadline) in known {
+                due.set(link_id, deadline);
+                plain[link_id] = deadline;
             }
-            let (from, end, now_ns) = asked;
-            let first = (from..end.min(plain.len())).find(|link_id| plain[*link_id] <= now_ns);
-            prop_assert_eq!(due.next(from, end, now_ns), first);
+            let (from, end, now) = asked;
+            let first = (from..end.min(plain.len())).find(|link_id| plain[*link_id] <= now);
+            prop_assert_eq!(due.next(from, end, now), first);
             prop_assert_eq!(due.soonest(), plain.iter().copied().min());
             prop_assert!((0..plain.len()).all(|link_id| due.at(link_id) == plain[link_id]));
         }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use gabion_rule::RuleIdx;
+use gabion_rule::{Monotonic, RuleIdx};
 
 use crate::limits::{FLOW_INTERVAL_NS, FLOWS_MAX, MS};
 use crate::renumbering::Renumbering;
@@ -56,15 +56,15 @@ pub(crate) struct Flow {
     burst_milli: Maximum<u64>,
     /// Times of the first and last hit since the last pause. The caller says how long a pause is:
     /// the heartbeat, which is the longest that a member holds a count back.
-    pub(crate) first_hit_ns: u64,
-    pub(crate) last_hit_ns: u64,
+    pub(crate) first_hit_at: Monotonic,
+    pub(crate) last_hit_at: Monotonic,
 }
 
 impl Flow {
-    /// Advances to the interval of `now_ns`, and drops the maxima of periods before the previous
+    /// Advances to the interval of `now`, and drops the maxima of periods before the previous
     /// one.
-    fn roll(&mut self, now_ns: u64) {
-        let interval = now_ns / FLOW_INTERVAL_NS;
+    fn roll(&mut self, now: Monotonic) {
+        let interval = now.as_nanos() / FLOW_INTERVAL_NS;
         if interval <= self.interval {
             return;
         }
@@ -78,8 +78,8 @@ impl Flow {
             // Two or more periods have passed, so all maxima have expired.
             _ => {
                 *self = Flow {
-                    first_hit_ns: self.first_hit_ns,
-                    last_hit_ns: self.last_hit_ns,
+                    first_hit_at: self.first_hit_at,
+                    last_hit_at: self.last_hit_at,
                     ..Flow::default()
                 }
             }
@@ -92,28 +92,28 @@ impl Flow {
     ///
     /// For example, 7 hits at once in an otherwise empty interval give a rate of 70 per second and
     /// a burst of 7. The leaky bucket has drained again 100 ms later.
-    fn note(&mut self, now_ns: u64, hits: u64, jump: u32, pause_ns: u64) {
-        self.roll(now_ns);
+    fn note(&mut self, now: Monotonic, hits: u64, jump: u32, pause_ns: u64) {
+        self.roll(now);
         self.in_interval = self.in_interval.saturating_add(hits);
         self.peak.record(self.in_interval);
         self.jump.record(jump);
         // Hits per second x nanoseconds / 10^6 gives thousandths of a hit.
         let drained = self
             .per_second()
-            .saturating_mul(now_ns.saturating_sub(self.last_hit_ns))
+            .saturating_mul(now.nanos_since(self.last_hit_at))
             / MS;
         let left = self.backlog_milli.saturating_sub(drained);
         self.backlog_milli = left.saturating_add(hits.saturating_mul(1_000));
         self.burst_milli.record(self.backlog_milli);
-        if self.last_hit_ns == 0 || now_ns > self.last_hit_ns.saturating_add(pause_ns) {
-            self.first_hit_ns = now_ns;
+        if self.last_hit_at == Monotonic::ZERO || now > self.last_hit_at.saturating_add(pause_ns) {
+            self.first_hit_at = now;
         }
-        self.last_hit_ns = now_ns;
+        self.last_hit_at = now;
     }
 
-    /// The flow at `now_ns`, with expired periods dropped.
-    pub(crate) fn at(mut self, now_ns: u64) -> Flow {
-        self.roll(now_ns);
+    /// The flow at `now`, with expired periods dropped.
+    pub(crate) fn at(mut self, now: Monotonic) -> Flow {
+        self.roll(now);
         self
     }
 
@@ -151,7 +151,7 @@ impl Flows {
         &mut self,
         limiter: RuleIdx,
         origin: OriginIdx,
-        now_ns: u64,
+        now: Monotonic,
         hits: u64,
         jump: u32,
         pause_ns: u64,
@@ -163,17 +163,17 @@ impl Flows {
             (limiter, origin)
         };
         let flow = self.flows.entry(name).or_default();
-        flow.note(now_ns, hits, jump, pause_ns);
+        flow.note(now, hits, jump, pause_ns);
     }
 
-    /// The flows of one limiter, as they are at `now_ns`.
+    /// The flows of one limiter, as they are at `now`.
     pub(crate) fn of(
         &self,
         limiter: RuleIdx,
-        now_ns: u64,
+        now: Monotonic,
     ) -> impl Iterator<Item = (OriginIdx, Flow)> + '_ {
         let all = self.flows.range((limiter, 0)..=(limiter, OriginIdx::MAX));
-        all.map(move |((_, origin), flow)| (*origin, flow.at(now_ns)))
+        all.map(move |((_, origin), flow)| (*origin, flow.at(now)))
     }
 
     /// Follows a reload, which gives the limiters new indexes and removes some.
@@ -182,8 +182,8 @@ impl Flows {
     }
 
     /// Drops flows that had no hits in the last two periods.
-    pub(crate) fn forget_idle(&mut self, now_ns: u64) {
-        self.flows.retain(|_, flow| !flow.at(now_ns).is_idle());
+    pub(crate) fn forget_idle(&mut self, now: Monotonic) {
+        self.flows.retain(|_, flow| !flow.at(now).is_idle());
     }
 }
 
@@ -193,17 +193,21 @@ mod tests {
 
     const INTERVAL: u64 = FLOW_INTERVAL_NS;
 
+    fn at(ns: u64) -> Monotonic {
+        Monotonic::from_nanos(ns)
+    }
+
     #[test]
     fn the_busiest_interval_counts_for_one_to_two_periods() {
         let mut flow = Flow::default();
         for n in 0..20 {
-            flow.note(100 * INTERVAL + n, 1, 3, INTERVAL);
+            flow.note(at(100 * INTERVAL + n), 1, 3, INTERVAL);
         }
-        flow.note(101 * INTERVAL, 5, 1, INTERVAL);
+        flow.note(at(101 * INTERVAL), 5, 1, INTERVAL);
         assert_eq!((flow.per_second(), flow.jump()), (200, 3));
-        let later = flow.at(150 * INTERVAL);
+        let later = flow.at(at(150 * INTERVAL));
         assert_eq!((later.per_second(), later.jump()), (200, 3));
-        let late = flow.at(200 * INTERVAL);
+        let late = flow.at(at(200 * INTERVAL));
         assert_eq!((late.per_second(), late.jump()), (0, 0));
         assert!(late.is_idle());
     }
@@ -211,11 +215,17 @@ mod tests {
     #[test]
     fn a_pause_begins_a_new_run() {
         let mut flow = Flow::default();
-        flow.note(1_000, 1, 1, 50);
-        flow.note(1_040, 1, 1, 50);
-        assert_eq!((flow.first_hit_ns, flow.last_hit_ns), (1_000, 1_040));
-        flow.note(1_200, 1, 1, 50);
-        assert_eq!((flow.first_hit_ns, flow.last_hit_ns), (1_200, 1_200));
+        flow.note(at(1_000), 1, 1, 50);
+        flow.note(at(1_040), 1, 1, 50);
+        assert_eq!(
+            (flow.first_hit_at, flow.last_hit_at),
+            (at(1_000), at(1_040))
+        );
+        flow.note(at(1_200), 1, 1, 50);
+        assert_eq!(
+            (flow.first_hit_at, flow.last_hit_at),
+            (at(1_200), at(1_200))
+        );
     }
 
     #[test]
@@ -223,15 +233,15 @@ mod tests {
         let mut flows = Flows::default();
         let origins = u16::try_from(FLOWS_MAX + 100).unwrap();
         for origin in 0..origins {
-            flows.note(0, origin, INTERVAL, 1, 1, INTERVAL);
+            flows.note(0, origin, at(INTERVAL), 1, 1, INTERVAL);
         }
         assert!(flows.flows.len() <= FLOWS_MAX + 1);
         let hits: u64 = flows
-            .of(0, INTERVAL)
+            .of(0, at(INTERVAL))
             .map(|(_, f)| f.per_second() / 10)
             .sum();
         assert_eq!(hits, u64::from(origins));
-        flows.forget_idle(INTERVAL * 1_000);
+        flows.forget_idle(at(INTERVAL * 1_000));
         assert!(flows.flows.is_empty());
     }
 }

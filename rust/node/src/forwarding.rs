@@ -33,6 +33,7 @@ mod packet;
 
 use std::collections::VecDeque;
 
+use gabion_rule::Monotonic;
 use gabion_wire::FLAG_SPARSE;
 
 use crate::context::Context;
@@ -77,7 +78,7 @@ struct Packet {
     bytes: Box<[u8]>,
     /// How many sections `bytes` holds.
     sections: usize,
-    at_ns: u64,
+    built_at: Monotonic,
 }
 
 /// The queued updates and the recent packets. The caller supplies all randomness.
@@ -92,18 +93,18 @@ pub(crate) struct Forwarding {
     /// The number of the first packet in `packets`.
     first: u64,
     /// The earliest time for the next round.
-    next_ns: u64,
+    next_at: Monotonic,
     /// The minimum interval between rounds, as set by the last round's size.
     floor_ns: u64,
     /// When forwarded rows last arrived.
-    heard_ns: Option<u64>,
+    heard_at: Option<Monotonic>,
     /// When the next anti-entropy exchange is due.
-    entropy_next_ns: u64,
+    entropy_due_at: Monotonic,
     /// For each link, the numbers of the packets to send.
     queues: Vec<VecDeque<u64>>,
     /// The token bucket for forwarding repaired rows, and when it was last refilled.
     answer_tokens: u64,
-    answer_tokens_ns: u64,
+    answer_refilled_at: Monotonic,
 }
 
 /// ceil(ln n), computed in integers so that every machine agrees.
@@ -139,12 +140,12 @@ impl Forwarding {
     }
 
     /// Drops the oldest packets while they are too many or too old to be sent again.
-    pub(crate) fn forget_old(&mut self, now_ns: u64) {
+    pub(crate) fn forget_old(&mut self, now: Monotonic) {
         while self.packets.len() > PACKETS_MAX
             || self
                 .packets
                 .front()
-                .is_some_and(|p| p.at_ns + PACKET_LIFE_NS <= now_ns)
+                .is_some_and(|p| p.built_at + PACKET_LIFE_NS <= now)
         {
             self.packets.pop_front();
             self.first += 1;
@@ -153,11 +154,11 @@ impl Forwarding {
 
     /// Whether this member takes part in anti-entropy: it forwards, or has lately received
     /// forwarded rows, and so may have missed some.
-    pub(crate) fn takes_part(&self, now_ns: u64) -> bool {
+    pub(crate) fn takes_part(&self, now: Monotonic) -> bool {
         self.active
             || self
-                .heard_ns
-                .is_some_and(|heard_ns| now_ns < heard_ns + TAKES_PART_NS)
+                .heard_at
+                .is_some_and(|heard_at| now < heard_at + TAKES_PART_NS)
     }
 
     /// The minimum interval between rounds, as set by the last round's size.
@@ -171,16 +172,15 @@ impl Forwarding {
     /// only up to 1,000 per second. The cap keeps a member that is catching up from flooding its
     /// peers with counts that they already have.
     // defines: dis-7
-    pub(crate) fn may_forward(&mut self, rows: u64, answer: bool, now_ns: u64) -> bool {
+    pub(crate) fn may_forward(&mut self, rows: u64, answer: bool, now: Monotonic) -> bool {
         if !answer {
             // Rows of an ordinary round always go on.
-            self.heard_ns = Some(now_ns);
+            self.heard_at = Some(now);
             return true;
         }
-        let gained =
-            now_ns.saturating_sub(self.answer_tokens_ns) / MS * (ANSWERS_PER_SECOND / 1_000);
+        let gained = now.nanos_since(self.answer_refilled_at) / MS * (ANSWERS_PER_SECOND / 1_000);
         self.answer_tokens = (self.answer_tokens + gained).min(ANSWERS_PER_SECOND);
-        self.answer_tokens_ns = now_ns;
+        self.answer_refilled_at = now;
         let may = rows <= self.answer_tokens;
         if may {
             self.answer_tokens -= rows;
@@ -278,9 +278,9 @@ impl Forwarding {
         membership: &Membership,
         cx: &mut Context,
     ) -> Vec<usize> {
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         // A member that is stopping does not wait for the next round's time.
-        if self.updates.is_empty() || (now < self.next_ns && !cx.leaving) {
+        if self.updates.is_empty() || (now < self.next_at && !cx.leaving) {
             return Vec::new();
         }
         let k = Self::fanout(self.members, cx);
@@ -298,7 +298,7 @@ impl Forwarding {
         let frames = 2 * (end - from) * targets.len() as u64;
         let paced = frames.saturating_mul(SECOND) / cx.t.packets_per_second.max(1);
         self.floor_ns = paced.max(cx.t.min_emit_interval_ns);
-        self.next_ns = now + self.floor_ns;
+        self.next_at = now + self.floor_ns;
         cx.stats.spread_rounds += 1;
         cx.stats.packets_built += end - from;
         for &link_id in &targets {
@@ -427,33 +427,31 @@ impl Forwarding {
     pub(crate) fn packets_lost(
         &mut self,
         link_id: usize,
-        lost: (u64, u64),
+        lost: std::ops::Range<u64>,
         membership: &Membership,
         cx: &mut Context,
     ) {
         let Some(link) = membership.links().get(link_id) else {
             return;
         };
-        let (from, to) = lost;
+
         if link.tx().time_outs() >= UNANSWERED {
-            cx.stats.packets_given_up += to - from;
+            cx.stats.packets_given_up += lost.end - lost.start;
             return;
         }
         // They go to the front, in their original order.
-        for number in (from..to).rev() {
+        for number in lost.rev() {
             self.queues[link_id].push_front(number);
         }
     }
 
     /// When a round or anti-entropy is due.
-    pub(crate) fn spread_deadline_ns(&self, cx: &Context) -> Option<u64> {
+    pub(crate) fn spread_deadline(&self, cx: &Context) -> Option<Monotonic> {
         if cx.stats.peers_up == 0 || cx.leaving {
             return None;
         }
-        let round = (!self.updates.is_empty()).then_some(self.next_ns);
-        let entropy = self
-            .takes_part(cx.now.mono_ns)
-            .then_some(self.entropy_next_ns);
+        let round = (!self.updates.is_empty()).then_some(self.next_at);
+        let entropy = self.takes_part(cx.now.mono).then_some(self.entropy_due_at);
         round.into_iter().chain(entropy).min()
     }
 
@@ -491,10 +489,10 @@ impl Forwarding {
     /// Whether an exchange of whole digests is due; if so, schedules the next one for half a
     /// keepalive interval later. spec: dis-6
     pub(crate) fn take_entropy_turn(&mut self, cx: &Context) -> bool {
-        let now = cx.now.mono_ns;
-        let due = self.takes_part(now) && now >= self.entropy_next_ns && !cx.leaving;
+        let now = cx.now.mono;
+        let due = self.takes_part(now) && now >= self.entropy_due_at && !cx.leaving;
         if due {
-            self.entropy_next_ns = now + cx.t.idle_heartbeat_ns / 2;
+            self.entropy_due_at = now + cx.t.idle_heartbeat_ns / 2;
         }
         due
     }
@@ -520,7 +518,8 @@ mod tests {
 
     #[test]
     fn a_round_queues_one_packet_for_a_few_of_many_peers() {
-        let ((mut membership, mut cx), mut forwarding) = (connected(15), Forwarding::default());
+        let (mut membership, mut cx) = connected(15);
+        let mut forwarding = Forwarding::default();
         while let Some((link_id, event)) = membership.poll_event() {
             forwarding.on_link_event(link_id, &event);
         }

@@ -21,9 +21,9 @@ const MINUTE_BITS: u32 = 26;
 /// All dated incarnations. Earlier releases draw all 64 bits at random.
 pub(crate) const DATED: Range<u64> = (0xda7 << 52)..(0xda8 << 52);
 
-/// The incarnation for a member that starts at Unix time `now_ns`, with low bits from `random`.
-pub fn dated_incarnation(now_ns: u64, random: u64) -> u64 {
-    let minutes = (now_ns / (60 * SECOND)).min((1 << MINUTE_BITS) - 1);
+/// The incarnation for a member that starts at Unix time `unix_ns`, with low bits from `random`.
+pub fn dated_incarnation(unix_ns: u64, random: u64) -> u64 {
+    let minutes = (unix_ns / (60 * SECOND)).min((1 << MINUTE_BITS) - 1);
     DATED.start | (minutes << RANDOM_BITS) | (random >> (64 - RANDOM_BITS))
 }
 
@@ -72,7 +72,8 @@ mod tests {
 
     #[test]
     fn ranges_hold_what_a_set_of_numbers_would() {
-        let (mut ranges, mut set) = (Ranges::default(), [false; 400]);
+        let mut ranges = Ranges::default();
+        let mut set = [false; 400];
         for n in 0..60 {
             let start = n * 137 % 380;
             let range = start..start + 1 + n % 13;
@@ -96,8 +97,8 @@ mod tests {
     fn a_later_minute_gives_a_higher_number_whatever_is_drawn() {
         let minute = |n: u64| (30_000_000 + n) * 60 * SECOND;
         assert!(dated_incarnation(minute(0), u64::MAX) < dated_incarnation(minute(1), 0));
-        for (now_ns, random) in [(0, 0), (u64::MAX, u64::MAX)] {
-            assert!(DATED.contains(&dated_incarnation(now_ns, random)));
+        for (unix_ns, random) in [(0, 0), (u64::MAX, u64::MAX)] {
+            assert!(DATED.contains(&dated_incarnation(unix_ns, random)));
         }
     }
 }

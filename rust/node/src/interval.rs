@@ -21,6 +21,8 @@
 //! units, or `0b1010`. The lowest set bit, 2, is half the width, so the interval spans units 8 to
 //! 12. Three hits, the first of them a quarter into the interval, have the count `3 << 10 | 256`.
 
+use gabion_rule::ClusterTime;
+
 /// The unit of an interval's midpoint: half the shortest interval.
 const UNIT_NS: u64 = 128_000_000;
 /// The bit of an epoch number that tells an interval from a window's epoch.
@@ -36,8 +38,8 @@ const DEBT_MANTISSA_BITS: u32 = 27;
 /// A time interval in the history of a replayed token bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Interval {
-    /// Cluster time at which it starts: a multiple of its width.
-    pub start_ns: u64,
+    /// When it starts: a multiple of its width.
+    pub start: ClusterTime,
     /// 256 ms times a power of two.
     pub width_ns: u64,
     /// A code for the rate that its writer enforces, at most [`Interval::RATE_MAX`]. A reload can
@@ -52,8 +54,8 @@ pub enum Record {
     Hits {
         /// How many.
         hits: u32,
-        /// The cluster time of the first of them, rounded down.
-        first_ns: u64,
+        /// The time of the first of them, rounded down.
+        first_at: ClusterTime,
     },
     /// A lower bound on the bucket's debt after this interval's hits, in 1024ths of a hit, stated
     /// as of the interval's start.
@@ -69,22 +71,22 @@ impl Interval {
     /// A placeholder width and rate for a token bucket whose rule was removed. This member keeps
     /// that bucket's records, but writes none.
     pub(crate) const SHORTEST: Interval = Interval {
-        start_ns: 0,
+        start: ClusterTime::ZERO,
         width_ns: 2 * UNIT_NS,
         rate: 0,
     };
 
-    /// The interval of the same width and rate that holds `at_ns`.
-    pub fn at(self, at_ns: u64) -> Interval {
+    /// The interval of the same width and rate that holds `time`.
+    pub fn at(self, time: ClusterTime) -> Interval {
         Interval {
-            start_ns: at_ns - at_ns % self.width_ns,
+            start: time - time.as_nanos() % self.width_ns,
             ..self
         }
     }
 
     /// When the interval that comes `intervals` later starts.
-    pub fn after_ns(self, intervals: u32) -> u64 {
-        self.start_ns
+    pub fn after(self, intervals: u32) -> ClusterTime {
+        self.start
             .saturating_add(self.width_ns.saturating_mul(u64::from(intervals)))
     }
 
@@ -107,7 +109,7 @@ impl Interval {
             return None;
         }
         Some(Interval {
-            start_ns: (midpoint - half) * UNIT_NS,
+            start: ClusterTime::from_nanos((midpoint - half) * UNIT_NS),
             width_ns: 2 * half * UNIT_NS,
             rate: u16::try_from((epoch >> 1) & u64::from(Interval::RATE_MAX)).unwrap_or(0),
         })
@@ -115,7 +117,7 @@ impl Interval {
 
     /// The epoch number of its hits; that of its checkpoints is one more.
     pub fn epoch(self) -> u64 {
-        let midpoint = ((self.start_ns + self.width_ns / 2) / UNIT_NS) & MIDPOINT_MASK;
+        let midpoint = ((self.start + self.width_ns / 2).as_nanos() / UNIT_NS) & MIDPOINT_MASK;
         (1 << MARK_BIT) | (midpoint << MIDPOINT_SHIFT) | (u64::from(self.rate) << 1)
     }
 
@@ -131,8 +133,8 @@ impl Interval {
     /// window's. Unlike a window's, the counts of different origins cannot be added. spec: bkt-3
     pub(crate) fn encode(self, record: Record) -> (u64, u32) {
         let (epoch, value) = match record {
-            Record::Hits { hits, first_ns } => {
-                let first = first_ns % self.width_ns / (self.width_ns >> FIRST_BITS);
+            Record::Hits { hits, first_at } => {
+                let first = first_at.as_nanos() % self.width_ns / (self.width_ns >> FIRST_BITS);
                 (
                     self.epoch(),
                     (compress(hits.into(), HITS_MANTISSA_BITS) << FIRST_BITS) | first,
@@ -152,7 +154,7 @@ impl Interval {
         Record::Hits {
             hits: u32::try_from(expand(value >> FIRST_BITS, HITS_MANTISSA_BITS))
                 .unwrap_or(u32::MAX),
-            first_ns: self.start_ns + value % (1 << FIRST_BITS) * (self.width_ns >> FIRST_BITS),
+            first_at: self.start + value % (1 << FIRST_BITS) * (self.width_ns >> FIRST_BITS),
         }
     }
 }
@@ -184,15 +186,15 @@ pub(crate) fn combine(epoch: u64, a: u64, b: u64) -> u64 {
     let record_b = interval.decode(epoch, u32::try_from(b).unwrap_or(u32::MAX));
     match (record_a, record_b) {
         (
-            Record::Hits { hits, first_ns },
+            Record::Hits { hits, first_at },
             Record::Hits {
                 hits: more,
-                first_ns: other_ns,
+                first_at: other_at,
             },
         ) => {
             let (_, count) = interval.encode(Record::Hits {
                 hits: hits.saturating_add(more),
-                first_ns: first_ns.min(other_ns),
+                first_at: first_at.min(other_at),
             });
             count.into()
         }
@@ -222,29 +224,29 @@ mod tests {
     #[test]
     fn records_come_back_rounded_down_and_in_order() {
         for shift in 0..=28 {
-            let first_ns = 1_800_000_000_123_456_789;
+            let first_at = ClusterTime::from_nanos(1_800_000_000_123_456_789);
             let interval = Interval {
-                start_ns: 0,
+                start: ClusterTime::ZERO,
                 width_ns: 256_000_000 << shift,
                 rate: 1_234,
             }
-            .at(first_ns);
+            .at(first_at);
             let mut last = 0;
             for sent in [1, 2, 524_287, 524_289, 9_999_999, u32::MAX] {
                 let (epoch, value) = interval.encode(Record::Hits {
                     hits: sent,
-                    first_ns,
+                    first_at,
                 });
                 assert_eq!((Interval::of(epoch), epoch >> 48), (Some(interval), 0));
                 assert!(value > std::mem::replace(&mut last, value));
                 let Record::Hits {
                     hits,
-                    first_ns: at_ns,
+                    first_at: time,
                 } = interval.decode(epoch, value)
                 else {
                     panic!("hits")
                 };
-                assert!(sent - hits <= sent >> 18 && first_ns - at_ns < interval.width_ns / 1_024);
+                assert!(sent - hits <= sent >> 18 && first_at - time < interval.width_ns / 1_024);
             }
             for debt in [1, 1 << 42] {
                 let (epoch, value) = interval.encode(Record::Checkpoint(debt));

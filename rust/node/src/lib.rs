@@ -88,6 +88,5 @@ pub use renumbering::Renumbering;
 pub use replication::catch_up::Progress;
 pub use replication::deferred::DEFERRAL_NS;
 pub use replication::emit::share_hits;
-pub use stalls::REST_TURN_NS;
 pub use stats::NodeStats;
 pub use store::Refused;

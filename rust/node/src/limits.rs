@@ -2,9 +2,9 @@
 //! or client can make the node use unlimited memory or time.
 
 /// Rate and burst limit, per source, on frames from unverified sessions (unknown senders).
-pub const STRANGER_FRAMES_PER_S: u64 = 200;
+pub(crate) const STRANGER_FRAMES_PER_S: u64 = 200;
 /// The number of budgets that sources are hashed into.
-pub const STRANGER_SOURCES: usize = 256;
+pub(crate) const STRANGER_SOURCES: usize = 256;
 /// The rate and burst limit on such frames from all sources outside the peer set together: about 10
 /// ms of CPU per second.
 pub const UNLISTED_FRAMES_PER_S: u64 = 2_000;
@@ -30,11 +30,11 @@ pub const GRACE_EPOCHS: u64 = 1;
 /// The longest that this grace lasts, nanoseconds. spec: time-5
 pub(crate) const GRACE_MAX_NS: u64 = 24 * 3_600 * SECOND;
 /// Frames that may be unacknowledged on one link. spec: link-8
-pub const MAX_IN_FLIGHT: usize = 64;
+pub(crate) const MAX_IN_FLIGHT: usize = 64;
 /// Most frames of published rows that one link sends before the next link's turn. spec: link-10
 pub(crate) const FRAMES_IN_A_ROW: u64 = 32;
 /// Unacknowledged frames after which an ack is sent immediately. spec: link-7
-pub const ACK_EVERY_FRAMES: u32 = 32;
+pub(crate) const ACK_EVERY_FRAMES: u32 = 32;
 /// A frame is lost when one this many numbers later is acknowledged first. spec: link-9
 pub(crate) const LOSS_GAP_FRAMES: u64 = 3;
 /// Lost ranges of the dirty log one link remembers; more fall back to digest repair.
@@ -65,15 +65,16 @@ pub(crate) const MAX_UNLISTED_SENDERS: usize = 16;
 pub(crate) const MAX_UNREACHED: usize = 16;
 /// Most differing limiters recorded per peer. As many limiters that only the peer has are recorded
 /// too.
-pub const MAX_DIFFERENCES: usize = 64;
+pub(crate) const MAX_DIFFERENCES: usize = 64;
 /// Limiters a configuration may hold.
-pub const MAX_LIMITERS: usize = u16::MAX as usize;
+pub(crate) const MAX_LIMITERS: usize = u16::MAX as usize;
 /// Replies to an unverified source total at most this many times the bytes it sent. spec: link-4
-pub const UNPROVEN_REPLY_FACTOR: u64 = 3;
+pub(crate) const UNPROVEN_REPLY_FACTOR: u64 = 3;
 
 /// The number of reset generations that every release can hold. This release holds at least
 /// [`MAX_TOMBSTONES`]. spec: ord-6
-pub const MAX_GENERATIONS: usize = 1_024;
+#[cfg(test)]
+pub(crate) const MAX_GENERATIONS: usize = 1_024;
 /// Flags a member keeps, whether it knows the flag or not. spec: ord-6
 pub const MAX_FLAGS: usize = 1_024;
 /// Most registers of [former keys](gabion_wire::FormerKey). State files and members of release 0.5
@@ -103,13 +104,13 @@ pub(crate) const FLOW_INTERVAL_NS: u64 = 100 * MS;
 
 /// Non-urgent rows are flushed this long before the heartbeat expires, nanoseconds. The margin
 /// makes the heartbeat hold end to end, although each side's driver may sleep for 10 ms.
-pub const COLD_EARLY_NS: u64 = 30 * MS;
+pub(crate) const COLD_EARLY_NS: u64 = 30 * MS;
 
 /// How long a new node waits for counts that are still arriving before it counts as warm, that is,
 /// ready to act on its counts.
 pub const WARM_CATCH_UP_NS: u64 = 10 * SECOND;
 /// How long a new node waits for peers that do not answer before it counts as warm.
-pub const WARM_CONNECT_NS: u64 = SECOND;
+pub(crate) const WARM_CONNECT_NS: u64 = SECOND;
 
 /// How long the counts of a rule are kept after it is removed, nanoseconds. spec: ret-1
 pub const RETENTION_NS: u64 = 24 * 3_600 * SECOND;
@@ -118,12 +119,12 @@ pub const RETENTION_NS: u64 = 24 * 3_600 * SECOND;
 pub const DECAY_MAX_PPM: u64 = 10_000;
 
 /// The cluster size from which `fanout=auto` forwards; `None` for never. spec: dis-11
-pub const AUTO_MEMBERS: Option<usize> = None;
+pub(crate) const AUTO_MEMBERS: Option<usize> = None;
 
 /// How a member's own rows reach the others. spec: dis-11
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Fanout {
-    /// Chosen by cluster size. While [`AUTO_MEMBERS`] is `None`, that is always the mesh.
+    /// Chosen by cluster size. While `AUTO_MEMBERS` is `None`, that is always the mesh.
     #[default]
     Auto,
     /// Directly to every member.

@@ -18,6 +18,7 @@ mod status;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use gabion_rule::Monotonic;
 use gabion_wire::{KeyRing, Origin};
 
 use crate::api::{Config, Now};
@@ -95,9 +96,9 @@ pub(crate) struct Membership {
     /// The rate limits on unverified senders.
     flood: Flood,
     events: VecDeque<(usize, LinkEvent)>,
-    /// The incarnations that have gone without a leave message, each with the monotonic time of
-    /// its last frame.
-    vanished: BTreeMap<u64, u64>,
+    /// The incarnations that have gone without a leave message, each with the time of its last
+    /// frame.
+    vanished: BTreeMap<u64, Monotonic>,
 }
 
 /// This process's first sequence number: the top 24 bits of a multiplicative hash. It is unlikely
@@ -109,7 +110,7 @@ fn first_number(incarnation: u64, session: u32) -> u64 {
 }
 
 impl Membership {
-    pub(crate) fn new(config: &Config, now_ns: u64) -> Self {
+    pub(crate) fn new(config: &Config, now: Monotonic) -> Self {
         Membership {
             session: config.session,
             cluster: config.cluster,
@@ -119,7 +120,7 @@ impl Membership {
             links: Links::new(first_number(config.incarnation, config.session)),
             allowlist: Allowlist::default(),
             relays: Relays::default(),
-            flood: Flood::new(config.tunables.unproven_replies_per_second, now_ns),
+            flood: Flood::new(config.tunables.unproven_replies_per_second, now),
             events: VecDeque::new(),
             vanished: BTreeMap::new(),
         }
@@ -194,23 +195,23 @@ impl Membership {
     ///   repair is pending, or the link has since fallen behind the dirty log; or
     /// - has left, but is still in the peer set.
     // defines: bnd-6
-    pub(crate) fn is_reached(&self, link: &Link, now_ns: u64, cx: &Context) -> bool {
+    pub(crate) fn is_reached(&self, link: &Link, now: Monotonic, cx: &Context) -> bool {
         link.up
             && link.caught_up
             && self.is_compatible(link)
-            && link.hears_us(now_ns, &cx.t)
-            && !link.is_silent(now_ns, &cx.t)
+            && link.hears_us(now, &cx.t)
+            && !link.is_silent(now, &cx.t)
     }
 
     /// Whether `is_reached` holds for any link to this node id.
     pub(crate) fn reaches(&self, node: u64, now: Now, cx: &Context) -> bool {
         let mut links = self.links.iter().filter(|link| link.node() == Some(node));
-        links.any(|link| self.is_reached(link, now.mono_ns, cx))
+        links.any(|link| self.is_reached(link, now.mono, cx))
     }
 
     /// Whether the peer is heard, and acknowledges this member's frames.
     pub(crate) fn is_two_way(link: &Link, cx: &Context) -> bool {
-        link.up && link.hears_us(cx.now.mono_ns, &cx.t)
+        link.up && link.hears_us(cx.now.mono, &cx.t)
     }
 
     /// Whether counts can be shared with the peer, which must also be compatible.
@@ -221,7 +222,7 @@ impl Membership {
     /// Takes the keys and tunables of a reload.
     pub(crate) fn retune(&mut self, keys: Option<KeyRing>, cx: &Context) {
         self.keys = keys;
-        self.flood = Flood::new(cx.t.unproven_replies_per_second, cx.now.mono_ns);
+        self.flood = Flood::new(cx.t.unproven_replies_per_second, cx.now.mono);
     }
 
     /// Drops all links and continues under another session. Sequence numbers only ever rise, so
@@ -260,8 +261,8 @@ mod tests {
     fn a_link_comes_up_on_proof_and_goes_down_on_silence() {
         let (mut membership, mut cx) = connected(1);
         assert_eq!((membership.peers_up(), cx.members), (1, 2));
-        cx.now.mono_ns += cx.t.peer_timeout_ns;
-        cx.due.set_all([0].into_iter());
+        cx.now.mono += cx.t.peer_timeout_ns;
+        cx.due.set_all([Monotonic::ZERO].into_iter());
         membership.links_on_time(&mut cx);
         membership.on_peers(&[], &mut cx);
         let events: Vec<_> = membership

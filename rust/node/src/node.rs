@@ -23,6 +23,7 @@ mod status;
 mod timers;
 mod transmit;
 
+use gabion_rule::Monotonic;
 use gabion_rule::denied::Denials;
 
 use crate::api::{Config, Effect, Input, Note, Now};
@@ -89,10 +90,10 @@ pub struct Node {
     handing_over: bool,
     /// How far this member has come in announcing its final stop.
     stop: Stop,
-    /// Monotonic time at which this node was created.
-    started_ns: u64,
-    /// Monotonic time at which it got its limiters.
-    configured_ns: u64,
+    /// When this node was created.
+    started_at: Monotonic,
+    /// When it got its limiters.
+    configured_at: Monotonic,
     /// Tells peers that the limiters have changed. It is 0 at first, and then counts from 1 to 255
     /// and round again. spec: link-20
     revision: u8,
@@ -113,9 +114,9 @@ impl std::fmt::Debug for Node {
 impl Node {
     /// A node without peers. Limiters beyond 65,535 are ignored. If two share a wire name, received
     /// counts go to the first. An epoch length of 0 is taken as 1 ns, a node id of 0 as 1.
-    pub fn new(config: Config, now_ns: u64) -> Self {
-        let membership = Membership::new(&config, now_ns);
-        let cx = Context::new(config, now_ns);
+    pub fn new(config: Config, now: Monotonic) -> Self {
+        let membership = Membership::new(&config, now);
+        let cx = Context::new(config, now);
         Node {
             membership,
             replication: Replication::new(&cx.t),
@@ -126,7 +127,7 @@ impl Node {
             received_denials: Vec::new(),
             channels: Channels::default(),
             parcels: parcels::Queues::default(),
-            clock: Clock::new(&cx.t, cx.limiters.shortest_epoch_ns(), cx.me.node, now_ns),
+            clock: Clock::new(&cx.t, cx.limiters.shortest_epoch_ns(), cx.me.node, now),
             compactor: Compactor::default(),
             flows: Flows::default(),
             stalls: Stalls::default(),
@@ -138,8 +139,8 @@ impl Node {
             saved_run: None,
             handing_over: false,
             stop: Stop::No,
-            started_ns: now_ns,
-            configured_ns: now_ns,
+            started_at: now,
+            configured_at: now,
             lookups: Vec::new(),
             revision: 0,
             cx,
@@ -236,8 +237,7 @@ impl Node {
 
     /// Updates the node's time, recording any stall since the last call.
     fn advance_to(&mut self, now: Now) {
-        self.stalls
-            .observe(self.cx.now.mono_ns, now.mono_ns, &self.cx.t);
+        self.stalls.observe(self.cx.now.mono, now.mono, &self.cx.t);
         self.cx.now = now;
     }
 
@@ -260,7 +260,7 @@ impl Node {
 
     /// Passes link events on to the other components.
     fn dispatch_events(&mut self) {
-        let now = self.cx.now.mono_ns;
+        let now = self.cx.now.mono;
         while let Some((link_id, event)) = self.membership.poll_event() {
             self.replication
                 .on_link_event(link_id, &event, &self.membership);

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{Key, Monotonic, RuleIdx};
 
 mod notes;
 
@@ -78,8 +78,8 @@ impl Outbox {
     }
 
     /// Queues a note unless it is throttled; false when the queue is full.
-    pub(crate) fn note(&mut self, note: Note, now_ns: u64) -> bool {
-        if !self.notes.admit(note, now_ns) {
+    pub(crate) fn note(&mut self, note: Note, now: Monotonic) -> bool {
+        if !self.notes.admit(note, now) {
             return true;
         }
         self.push(Effect::Note(note))

@@ -50,6 +50,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_admit::Verdict;
 use gabion_admit::exact::{Claim, Counter, Ending, Hold, Ruling, Timeout};
+use gabion_rule::{ClusterTime, Monotonic};
 use gabion_wire::Message;
 
 use asker::Asker;
@@ -60,6 +61,9 @@ use queues::{Queuer, Queues};
 use roster::Roster;
 pub use roster::rank;
 pub use status::{ExactStatus, Inexact, Owner, RuleStatus};
+
+/// A request's ticket (the number that its adapter gave it), and the index of one of its claims.
+pub type ClaimId = (u64, usize);
 
 /// What happened on the channel to a peer, which is named by its member id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -90,8 +94,8 @@ pub struct Settled {
     pub member: u64,
     /// The hits that it charged under a grant of this owner.
     pub hits: u32,
-    /// When, in cluster time.
-    pub at_ns: u64,
+    /// When it charged them.
+    pub at: ClusterTime,
     /// The reporting member's [`Books::own_counts`] at that time.
     pub counts: [u32; 2],
 }
@@ -104,8 +108,8 @@ pub struct Settled {
 pub trait Books {
     /// The verdict on a claim by all hits that this member knows of, without charging it.
     fn peek(&mut self, claim: &Claim) -> Option<Verdict>;
-    /// This member's counts of a window, in the epoch of `at_ns` and in the next.
-    fn own_counts(&mut self, counter: Counter, at_ns: u64) -> [u32; 2];
+    /// This member's counts of a window, in the epoch of `at` and in the next.
+    fn own_counts(&mut self, counter: Counter, at: ClusterTime) -> [u32; 2];
     /// Called before a counter's first grant, and with `false` after its last has ended.
     fn set_granting(&mut self, counter: Counter, is_granting: bool);
     /// Makes [`Books::peek`] include hits that may not have been replicated yet.
@@ -157,13 +161,13 @@ pub trait Books {
     }
 }
 
-/// The times that one step works with, in nanoseconds.
+/// The times that one step works with.
 #[derive(Clone, Copy, Debug)]
 pub struct Times {
     /// Monotonic time.
-    pub mono_ns: u64,
+    pub mono: Monotonic,
     /// Cluster time.
-    pub cluster_ns: u64,
+    pub cluster: ClusterTime,
     /// The round trip to the furthest peer.
     pub round_trip_ns: u64,
     /// How long requests wait.
@@ -250,9 +254,9 @@ impl Ownership {
         &self.roster
     }
 
-    /// The monotonic time at which a member or a view last changed.
-    pub(crate) fn changed_ns(&self) -> u64 {
-        self.asker.changed_ns
+    /// When a member or a view last changed.
+    pub(crate) fn changed_at(&self) -> Monotonic {
+        self.asker.changed_at
     }
 
     /// Says whether this member has its peers' counts and is not leaving, and whether it has
@@ -325,8 +329,7 @@ impl Ownership {
     }
 
     /// Holds the claim of an admitted request until its response is reported, even if the owner has
-    /// not granted it. `claim_id` is the request's ticket and the claim's index.
-    /// [`Self::take_reported`] returns the claim once it has ended.
+    /// not granted it. [`Self::take_reported`] returns the claim once it has ended.
     ///
     /// A rule that is charged after the response has no hits yet for the requests in flight. So a
     /// member counts the requests that it has admitted under such a rule in its slot table, until
@@ -334,19 +337,13 @@ impl Ownership {
     /// exceed the remaining hits, with a wait of 1 s. In gabiond any member may learn of the
     /// response, so a lapsed request is registered here as a grant, which a report can end.
     // defines: exa-16
-    pub fn run(
-        &mut self,
-        claim_id: (u64, usize),
-        claim: Claim,
-        books: &mut dyn Books,
-        times: Times,
-    ) {
+    pub fn run(&mut self, claim_id: ClaimId, claim: Claim, books: &mut dyn Books, times: Times) {
         let (asker, _, mut step) = self.parts(books, times);
         asker.run(claim_id, claim, &mut step);
     }
 
     /// The claims of [`Self::run`] that have ended.
-    pub fn take_reported(&mut self) -> Vec<(u64, usize)> {
+    pub fn take_reported(&mut self) -> Vec<ClaimId> {
         std::mem::take(&mut self.asker.reported)
     }
 
@@ -364,12 +361,12 @@ impl Ownership {
         }
     }
 
-    /// Ends a request's claim with this index. A request that is still parked is abandoned.
-    pub fn end(&mut self, claim: (u64, usize), how: Ending, books: &mut dyn Books, times: Times) {
-        let (ticket, _) = claim;
+    /// Ends a request's claim. A request that is still parked is abandoned.
+    pub fn end(&mut self, claim_id: ClaimId, how: Ending, books: &mut dyn Books, times: Times) {
+        let (ticket, _) = claim_id;
         self.with_queues(books, times, |queuer| {
             queuer.leave(ticket);
-            queuer.asker.end(claim, how, queuer.step);
+            queuer.asker.end(claim_id, how, queuer.step);
         });
     }
 
@@ -443,7 +440,7 @@ impl Ownership {
             self.ledger.wake_all();
             self.roster.announce(&mut self.out);
         }
-        self.gauges.advance(&self.roster, books, times.mono_ns);
+        self.gauges.advance(&self.roster, books, times.mono);
         let me = self.me();
         // Messages to this member itself are handled at once and can cause more, so the loop runs
         // until nothing is left to do.
@@ -496,15 +493,15 @@ impl Ownership {
 
     /// Whether this member has no ask and no grant, as an asker or as an owner.
     pub fn is_idle(&self) -> bool {
-        self.asker.is_idle() && self.deadline_ns().is_none()
+        self.asker.is_idle() && self.deadline().is_none()
     }
 
-    /// The monotonic time at which [`Ownership::advance`] is next due.
-    pub fn deadline_ns(&self) -> Option<u64> {
+    /// When [`Ownership::advance`] is next due.
+    pub fn deadline(&self) -> Option<Monotonic> {
         let deadlines = [
-            self.asker.deadline_ns(),
-            self.ledger.deadline_ns(),
-            self.queues.deadline_ns(),
+            self.asker.deadline(),
+            self.ledger.deadline(),
+            self.queues.deadline(),
         ];
         deadlines.into_iter().flatten().min()
     }

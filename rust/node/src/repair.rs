@@ -28,6 +28,7 @@ mod state;
 
 use std::collections::BTreeMap;
 
+use gabion_rule::{Monotonic, RuleIdx};
 use gabion_wire::{DigestRequest, NotKept, Origin, Scope};
 
 use crate::context::Context;
@@ -39,6 +40,32 @@ use crate::repair::queue::{Repair, Repairs};
 use crate::repair::state::{ALL, Announcer, Job, Session, WholeBackoff};
 use crate::replication::Replication;
 use crate::store::low_half;
+
+/// What a repair is for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Subject {
+    pub(crate) limiter: RuleIdx,
+    pub(crate) epoch: u64,
+    pub(crate) origin: Origin,
+}
+
+impl Subject {
+    /// All origins of an epoch group.
+    fn whole(limiter: RuleIdx, epoch: u64) -> Subject {
+        Subject {
+            limiter,
+            epoch,
+            origin: ALL,
+        }
+    }
+}
+
+/// A digest without its scope.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Summary {
+    rows: u32,
+    hash: u64,
+}
 
 /// Both sides of repair: the repairs that this member runs, and the requests that it serves.
 #[derive(Default)]
@@ -62,7 +89,7 @@ impl Repairer {
         membership: &Membership,
         cx: &mut Context,
     ) -> Vec<usize> {
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         while let Some(ended) = self.repairs.pop_ended(now, &mut cx.stats) {
             Self::repair_ended(&ended, cx);
         }
@@ -95,7 +122,7 @@ impl Repairer {
             cx.cells.group_at(r.limiter, r.epoch).is_some_and(|group| {
                 let matches = match r.origin {
                     // `ALL` stands in for the origin in a whole repair.
-                    ALL => cx.cells.whole_of(group, cx.me) == r.announced,
+                    ALL => Self::held_whole(group, cx) == r.announced,
                     origin => Self::held_digest(group, origin, cx) == Some(r.announced),
                 };
                 // A saturated epoch group has lost counts to a full store, and would lose them
@@ -113,7 +140,7 @@ impl Repairer {
         if r.origin == ALL {
             return;
         }
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         // The long wait was set when the repair was queued, so `None` just leaves it in place.
         let Some(wait) = r.retry_ns(cx.t.repair_backoff_ns) else {
             return;
@@ -124,27 +151,27 @@ impl Repairer {
         if let Some(backoff) = Self::backoff(group, r.origin, cx) {
             // Later waits also start again near the base.
             backoff.doublings = backoff.doublings.min(1);
-            backoff.next_ns = backoff.next_ns.min(now + wait);
+            backoff.next_at = backoff.next_at.min(now + wait);
         }
     }
 
     /// When `repairs_on_time` next has something to do.
-    pub(crate) fn repairs_deadline_ns(
+    pub(crate) fn repairs_deadline(
         &self,
         replication: &Replication,
         membership: &Membership,
         cx: &Context,
-    ) -> Option<u64> {
-        self.repairs.deadline_ns(
+    ) -> Option<Monotonic> {
+        self.repairs.deadline(
             Self::active_repairs_max(replication, cx),
-            cx.now.mono_ns,
+            cx.now.mono,
             |link_id| membership.links().get(link_id)?.origin(),
         )
     }
 
     /// The next request for a link, with this member's sums for `n` partitions from `first` on.
     fn next_request(&mut self, link: &Link, cx: &mut Context) -> Option<Request> {
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         let peer = link.origin();
         let (r, first, n) = self
             .repairs
@@ -196,12 +223,12 @@ impl Repairer {
     pub(crate) fn repair_progressed(
         &mut self,
         link_id: usize,
-        subject: (u16, u64, Origin),
+        subject: Subject,
         raised: u64,
         membership: &Membership,
         cx: &Context,
     ) {
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         let srtt = membership
             .links()
             .get(link_id)
@@ -301,9 +328,15 @@ impl Repairer {
         let me = cx.me;
         let peer = membership.links().get(link_id).and_then(|l| l.origin());
         let epoch = not_kept.scope.epoch;
-        let named = not_kept.scope.origin;
-        self.repairs
-            .cancel(link_id, (limiter, epoch, named.or(peer).unwrap_or(me)));
+        let origin = not_kept.scope.origin.or(peer).unwrap_or(me);
+        self.repairs.cancel(
+            link_id,
+            Subject {
+                limiter,
+                epoch,
+                origin,
+            },
+        );
     }
 
     /// Requests all digests from every peer. After a clock step, rows that were rejected as too old
@@ -320,7 +353,7 @@ impl Repairer {
     /// After a start or a time without peers, requests all digests from a few peers in turn. That
     /// finds the counts of origins that departed meanwhile. spec: rep-8
     pub(crate) fn request_full_list(&mut self, membership: &mut Membership, cx: &mut Context) {
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         if !self.repairs.wants_full_list(now) {
             return;
         }
@@ -349,7 +382,8 @@ mod tests {
 
     #[test]
     fn a_digest_that_differs_is_repaired_until_its_link_goes_down() {
-        let ((mut membership, mut cx), mut repair) = (connected(1), Repairer::default());
+        let (mut membership, mut cx) = connected(1);
+        let mut repair = Repairer::default();
         let scope = Scope {
             limiter: 1,
             epoch: 0,

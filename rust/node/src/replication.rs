@@ -14,6 +14,8 @@ mod superseded;
 mod timestamps;
 pub(crate) mod transfer;
 
+use gabion_rule::Monotonic;
+
 use crate::limits::Tunables;
 use crate::membership::{LinkEvent, Membership, set_for_link};
 use crate::replication::catch_up::CatchUp;
@@ -113,9 +115,9 @@ impl Replication {
     }
 
     /// Whether a row's only unpublished hit, which a quiet member sends at once, has had to wait
-    /// for the periodic flush at `since_ns` or later, which the reported bound must allow for.
-    pub(crate) fn held_since(&self, since_ns: u64) -> bool {
-        self.emit.held_since(since_ns)
+    /// for the periodic flush at `since` or later, which the reported bound must allow for.
+    pub(crate) fn held_since(&self, since: Monotonic) -> bool {
+        self.emit.held_since(since)
     }
 }
 
@@ -132,7 +134,8 @@ mod tests {
     #[test]
     fn a_lost_row_is_sent_again_on_its_link_only() {
         let (mut membership, mut cx) = connected(2);
-        let (mut replication, mut forwarding) = (Replication::new(&cx.t), Forwarding::default());
+        let mut replication = Replication::new(&cx.t);
+        let mut forwarding = Forwarding::default();
         while let Some((link_id, event)) = membership.poll_event() {
             replication.on_link_event(link_id, &event, &membership);
         }
@@ -156,7 +159,7 @@ mod tests {
             1,
             &[Sent {
                 seq: 1,
-                at_ns: 0,
+                sent_at: Monotonic::ZERO,
                 carried
             }],
             &mut membership

@@ -11,7 +11,7 @@
 //!
 //! Intervals that ended before the reset are ignored altogether, so they need no tombstone.
 
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, RuleIdx};
 use gabion_wire::KeyReset;
 
 use crate::interval::{Interval, Record};
@@ -24,7 +24,7 @@ use crate::store::Cells;
 pub(crate) struct Counter<'a> {
     pub(crate) limiter: RuleIdx,
     pub(crate) key: Key,
-    pub(crate) now_ns: u64,
+    pub(crate) now: ClusterTime,
     pub(crate) cells: &'a Cells,
     pub(crate) limiters: &'a Limiters,
     pub(crate) tombstones: &'a Tombstones,
@@ -54,7 +54,7 @@ impl Counter<'_> {
         // its intervals have one wire name, so any interval's epoch finds it.
         let series = self.limiters.series(self.limiter)?;
         let name = self.limiters.wire_name(self.limiter, series.epoch())?;
-        let latest_plausible_ms = self.now_ns.saturating_add(SECOND) / MS;
+        let latest_plausible_ms = self.now.saturating_add(SECOND).as_millis();
         self.tombstones
             .resets(self.key, name, 0)
             .map(|reset| reset.at_ms)
@@ -101,8 +101,8 @@ impl Counter<'_> {
         // intervals, which have no tombstone of their own.
         let mut until_ms = 0;
         for epoch in self.cells().map(|(epoch, _)| epoch).chain(current) {
-            let (_, expires_ns) = self.cells.deadlines_ns(self.limiter, epoch);
-            until_ms = until_ms.max(expires_ns.div_ceil(MS));
+            let (_, expires_at) = self.cells.deadlines(self.limiter, epoch);
+            until_ms = until_ms.max(expires_at.as_nanos().div_ceil(MS));
         }
         let mut resets = Vec::new();
         for (epoch, id) in self.cells() {
@@ -137,17 +137,21 @@ impl Counter<'_> {
     pub(crate) fn reset_all(&self) -> Vec<KeyReset> {
         // Only a fixed window has periods.
         if let Some(periods) = self.cells.periods_of(self.limiter) {
-            let current = periods.at(self.now_ns);
-            return self.resets(self.now_ns / MS, |epoch| epoch >= current, Some(current));
+            let current = periods.at(self.now);
+            return self.resets(
+                self.now.as_millis(),
+                |epoch| epoch >= current,
+                Some(current),
+            );
         }
         let current = match self.limiters.series(self.limiter) {
-            Some(series) => Some(series.at(self.now_ns).epoch()),
+            Some(series) => Some(series.at(self.now).epoch()),
             None => self
                 .limiters
                 .get(usize::from(self.limiter))
-                .map(|spec| self.now_ns / spec.epoch_ns),
+                .map(|spec| self.now.as_nanos() / spec.epoch_ns),
         };
-        self.resets(self.now_ns / MS, |_| true, current)
+        self.resets(self.now.as_millis(), |_| true, current)
     }
 
     /// The resets that invalidate the checkpoints computed before the reset at `at_ms` was known.
@@ -159,20 +163,20 @@ impl Counter<'_> {
     /// Calls `f` with the records of a token bucket that still count. Without a reset those are all
     /// records, and otherwise what the latest reset has not forgiven.
     pub(crate) fn each_record(&self, f: &mut dyn FnMut(Interval, Record)) {
-        let emptied_ns = self.emptied_ms().map(|ms| ms * MS);
+        let emptied_at = self.emptied_ms().map(|ms| ClusterTime::from_nanos(ms * MS));
         for (epoch, id) in self.cells() {
             let Some(interval) = Interval::of(epoch) else {
                 continue;
             };
-            match emptied_ns {
+            match emptied_at {
                 None => self
                     .cells
                     .each_value(id, |value| f(interval, interval.decode(epoch, value))),
-                Some(at_ns) if at_ns < interval.after_ns(1) => {
+                Some(reset_at) if reset_at < interval.after(1) => {
                     let mut records = Vec::new();
                     self.cells
                         .each_value(id, |value| records.push(interval.decode(epoch, value)));
-                    forgive(&mut records, self.forgiven(epoch), at_ns);
+                    forgive(&mut records, self.forgiven(epoch), reset_at);
                     for record in records {
                         f(interval, record);
                     }
@@ -186,23 +190,23 @@ impl Counter<'_> {
 
 /// Whether `epoch` is a token bucket's interval that had ended by `at_ms`.
 fn is_interval_ended_by(epoch: u64, at_ms: u64) -> bool {
-    Interval::of(epoch).is_some_and(|interval| interval.after_ns(1) / MS <= at_ms)
+    Interval::of(epoch).is_some_and(|interval| interval.after(1).as_millis() <= at_ms)
 }
 
 /// Removes an interval's earliest `forgiven` hits, and dates the others no earlier than the reset.
 /// Removes checkpoints that do not exceed `forgiven`.
-fn forgive(records: &mut Vec<Record>, mut forgiven: u64, at_ns: u64) {
+fn forgive(records: &mut Vec<Record>, mut forgiven: u64, reset_at: ClusterTime) {
     records.sort_unstable_by_key(|record| match record {
-        Record::Hits { first_ns, .. } => *first_ns,
-        Record::Checkpoint(_) => 0,
+        Record::Hits { first_at, .. } => *first_at,
+        Record::Checkpoint(_) => ClusterTime::ZERO,
     });
     records.retain_mut(|record| match record {
         Record::Checkpoint(debt) => *debt > forgiven,
-        Record::Hits { hits, first_ns } => {
+        Record::Hits { hits, first_at } => {
             let taken = u32::try_from(forgiven).unwrap_or(u32::MAX).min(*hits);
             forgiven -= u64::from(taken);
             *hits -= taken;
-            *first_ns = at_ns.max(*first_ns);
+            *first_at = reset_at.max(*first_at);
             *hits > 0
         }
     });

@@ -16,7 +16,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use gabion_rule::Key;
+use gabion_rule::{ClusterTime, Key};
 use gabion_wire::{Origin, row_digest};
 use thiserror::Error;
 
@@ -86,11 +86,11 @@ pub(crate) struct Cells {
     /// Dropped epoch groups whose cells are still being freed. Their ids are not reused until that
     /// is done, so a stale cell id never resolves to a new epoch group.
     dropped: VecDeque<(u32, DroppedPages)>,
-    /// Epoch groups that still count, ordered by the cluster time at which they stop.
-    live: BTreeSet<(u64, u32)>,
-    /// Epoch groups that no longer count but are still kept (their grace period), by the cluster
-    /// time at which it ends.
-    ended: BTreeSet<(u64, u32)>,
+    /// Epoch groups that still count, ordered by the time at which they stop.
+    live: BTreeSet<(ClusterTime, u32)>,
+    /// Epoch groups that no longer count but are still kept (their grace period), by the time at
+    /// which it ends.
+    ended: BTreeSet<(ClusterTime, u32)>,
     /// Indexed by limiter. After the configured limiters come the *retained* ones: removed rules
     /// whose counts are kept in case they return.
     limiters: Vec<LimiterSpec>,
@@ -108,8 +108,8 @@ pub(crate) struct Cells {
     origins: Origins,
     /// The departed origins whose counts are merged into one count per key, the archive.
     retired: Retired,
-    /// For limiters that have lost counts, the cluster time until which those would have counted.
-    losses: BTreeMap<u16, u64>,
+    /// For limiters that have lost counts, the time until which those would have counted.
+    losses: BTreeMap<u16, ClusterTime>,
     /// The (limiter, epoch) of the losses that the node's caller has yet to learn of.
     lost_epochs: BTreeSet<(u16, u64)>,
     /// The (limiter, epoch) whose *loss mark*, a reserved key which says that the epoch lacks
@@ -118,8 +118,8 @@ pub(crate) struct Cells {
     /// For each fixed window, the latest ended epoch that was dropped for lack of capacity. Such an
     /// epoch is otherwise kept for usage exports, and is no longer repaired once it is listed here.
     given_up: BTreeMap<u16, u64>,
-    /// The cluster time of the last expiry.
-    expired_ns: u64,
+    /// The time of the last expiry.
+    expired_at: ClusterTime,
     /// The number of cells on epoch groups that have not been dropped.
     count: u32,
     /// How many more per-origin digests may be created.
@@ -252,8 +252,8 @@ impl Cells {
             }
         };
         self.groups[group_id as usize] = Some(Box::new(group));
-        let (end_ns, _) = self.deadlines_ns(limiter, epoch);
-        self.live.insert((end_ns, group_id));
+        let (end, _) = self.deadlines(limiter, epoch);
+        self.live.insert((end, group_id));
         self.by_epoch.insert((limiter, epoch), group_id);
         Ok(group_id)
     }

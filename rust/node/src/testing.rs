@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use gabion_rule::Key;
+use gabion_rule::{Key, Monotonic};
 use gabion_wire::{Header, Hello, MAX_FRAME_BYTES};
 
 use crate::api::{Config, LimiterSpec};
@@ -29,8 +29,9 @@ pub(crate) fn connected(peers: u16) -> (Membership, Context) {
         limiters: vec![limiter],
         tunables: Tunables::default(),
     };
-    let mut membership = Membership::new(&config, SECOND);
-    let mut cx = Context::new(config, SECOND);
+    let now = Monotonic::from_nanos(SECOND);
+    let mut membership = Membership::new(&config, now);
+    let mut cx = Context::new(config, now);
     let addrs: Vec<_> = (1..=peers)
         .map(|port| SocketAddr::from(([127, 0, 0, 1], port)))
         .collect();

@@ -46,8 +46,8 @@ use gabion_support::sync::lock;
 pub(crate) use exchange::exchange;
 pub use migration::Departure;
 pub use names::{Entry, FormerEntries};
+pub use store::Names;
 use store::Text;
-pub use store::{NAMES_BYTES, Names};
 pub use tracked::{Tracked, billed_rules, counts_by, is_billed};
 
 /// The timer looks at the wall clock this often, in case that has been set.

@@ -1,6 +1,6 @@
 //! Warns when a request's cost cannot be computed, on behalf of the pipeline, which does no I/O.
 
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_rule::{RuleIdx, RuleTable};
 use gabion_support::throttle::Throttle;
 
@@ -12,7 +12,7 @@ pub fn report_invalid_price(rules: &RuleTable, rule: RuleIdx, attribute: &str) {
     let Some(rule) = rules.rule(rule) else {
         return;
     };
-    if THROTTLE.pass(monotonic_ns()) {
+    if THROTTLE.pass(monotonic_now()) {
         tracing::error!(
             event = "cost_invalid",
             "rule {}: {attribute} is missing or not a number, so a request paid the rest of its \

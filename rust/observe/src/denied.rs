@@ -4,7 +4,7 @@ use gabion_pipeline::bans::BanState;
 use gabion_pipeline::clients::Client;
 use gabion_pipeline::{Finding, Rules};
 use gabion_rule::denied::Scope;
-use gabion_rule::{Rule, RuleTable};
+use gabion_rule::{ClusterTime, Rule, RuleTable};
 use gabion_support::throttle::Throttle;
 use gabion_table::denied::DeniedKeys;
 
@@ -36,8 +36,8 @@ pub(crate) struct Denial<'a> {
     pub(crate) banned_client: Option<Client>,
     /// Whether peers learn of it, which they do not for a rule that is local to this member.
     pub(crate) is_shared: bool,
-    /// Cluster time.
-    pub(crate) now_ns: u64,
+    /// The time of the decision.
+    pub(crate) now: ClusterTime,
 }
 
 impl Denial<'_> {
@@ -65,8 +65,9 @@ impl Denial<'_> {
         let seconds = table.ban_seconds(check.rule).unwrap_or(0);
         keys.record(
             (scope.with(check.is_dry_run(), self.is_shared), check.key),
-            (self.finding.charge.verdict.reading.limit, seconds),
-            self.now_ns / 1_000_000,
+            self.finding.charge.verdict.reading.limit,
+            seconds,
+            self.now.as_millis(),
             || seal(rules.hasher(), check.key, &key_name()?.text),
         );
         if let Some(events) = events {
@@ -74,7 +75,7 @@ impl Denial<'_> {
                 rules: table,
                 rule: check.rule,
                 key: check.key,
-                now_ns: self.now_ns,
+                now: self.now,
                 name: key_name,
             };
             let network = self.banned_client.map(Client::network);
@@ -105,7 +106,7 @@ impl Denial<'_> {
         static DROPPED: Throttle = Throttle::new();
         let check = self.finding.check;
         if check.ban == BanState::Dropped {
-            if DROPPED.pass(self.now_ns) {
+            if DROPPED.pass_by_cluster_time(self.now) {
                 let text = "too many keys are banned, so this one is only limited; shorten ban";
                 tracing::warn!(target: TARGET, event = "ban_dropped", rule = rule.name, "{text}");
             }
@@ -120,8 +121,9 @@ impl Denial<'_> {
         // Members that begin the same ban before they hear of each other do so within moments. The
         // event's id has only the whole second, so their events mostly get the same id, and a
         // receiver can drop the repeats. spec: evt-5
-        let second = self.now_ns / 1_000_000_000;
-        let event = Event::new(kind, message, self.now_ns, &check.key.to_bytes(), &[second])
+        let second = self.now.as_secs();
+        let time_ns = self.now.as_nanos();
+        let event = Event::new(kind, message, time_ns, &check.key.to_bytes(), &[second])
             .about(&rule.domain, &rule.name, key.unwrap_or_default())
             .lasting(seconds, check.is_dry_run());
         match events {

@@ -37,7 +37,7 @@ use std::time::{Duration, Instant};
 use gabion_driver::{Billing, ResetListener};
 use gabion_pipeline::thresholds::Level;
 use gabion_pipeline::{Finding, Store};
-use gabion_rule::{Counted, Key, KeyHasher, RuleIdx, RuleTable};
+use gabion_rule::{ClusterTime, Counted, Key, KeyHasher, RuleIdx, RuleTable};
 use gabion_support::sync::lock;
 use gabion_table::RawMem;
 
@@ -55,7 +55,7 @@ pub use rechecks::{Look, Reader};
 use thresholds::{Candidate, Crossing};
 
 /// The longest that a member which stops waits for its receiver.
-pub const FLUSH_MAX: Duration = Duration::from_secs(2);
+const FLUSH_MAX: Duration = Duration::from_secs(2);
 /// How often the queues are looked at while events come, so that few requests wake the thread.
 const POLL: Duration = Duration::from_millis(50);
 /// How often the sockets of other processes are looked at otherwise.
@@ -84,7 +84,7 @@ pub struct Decided<'a> {
     /// The rule's verdict.
     pub finding: Finding<'a>,
     /// The exact time of the decision, which determines its period.
-    pub now_ns: u64,
+    pub now: ClusterTime,
     /// Formats the key's text. It is `None` for a charge that ends a request, whose admission has
     /// cached the text.
     pub name: Option<&'a dyn Fn() -> Option<Name>>,
@@ -295,7 +295,7 @@ impl Events {
         // `refresh` returns the name only then, or when the key's limit has changed.
         if (check.counted == Counted::Read || shared.rechecks.is_on())
             && let Some(names) = shared.memory.names()
-            && let Some(name) = names.refresh(check.key, LastSeen::new(decided.now_ns, limit), name)
+            && let Some(name) = names.refresh(check.key, LastSeen::new(decided.now, limit), name)
             && limit > 0
         {
             shared.queue_recheck(decided, name, limit);
@@ -305,7 +305,7 @@ impl Events {
                 rules: decided.rules,
                 check,
                 at_most,
-                now_ns: decided.now_ns,
+                now: decided.now,
                 name,
             };
             shared.report(candidate, store);

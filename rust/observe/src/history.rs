@@ -20,7 +20,7 @@ use gabion_pipeline::caller::Caller;
 use gabion_pipeline::{Check, Finding};
 use gabion_rule::network::Network;
 use gabion_rule::queue::Tenant;
-use gabion_rule::{Counted, Key, RuleIdx, RuleTable};
+use gabion_rule::{ClusterTime, Counted, Key, RuleIdx, RuleTable};
 use gabion_table::{Mem as _, RawMem};
 
 use crate::masking::Name;
@@ -29,7 +29,8 @@ use crate::sampling::text::{FNV_START, fnv1a};
 use crate::timeline::{TIMELINE_BYTES, Timeline};
 use crate::words;
 pub(crate) use journal::Journal;
-pub use ledger::{Deed, Kind, Ledger, PAUSE_S, Row};
+use ledger::Deed;
+pub use ledger::{Kind, Ledger, PAUSE_S, Row};
 pub use networks::{Networks, Ranking};
 pub use rules::{ABSENT_STEP, Coverage, Lapse, Origin, RuleNotes, left_out};
 
@@ -76,8 +77,8 @@ pub struct Occasion<'a> {
     pub rule: RuleIdx,
     /// The key.
     pub key: Key,
-    /// Cluster time.
-    pub now_ns: u64,
+    /// The time of the request.
+    pub now: ClusterTime,
     /// Formats its key's text. Called only for a key that is new to the history.
     pub name: &'a dyn Fn() -> Option<Name>,
 }
@@ -95,7 +96,7 @@ pub(crate) fn wall_ns() -> u64 {
 }
 
 /// Identifies a rule across reloads, by the hash that names its counters. The lowest bit is set,
-/// since 0 marks an unused slot.
+/// since 0 marks an unused row.
 pub fn rule_id(rules: &RuleTable, rule: RuleIdx) -> u64 {
     rules.counter_name(rule).unwrap_or(0) | 1
 }
@@ -119,7 +120,8 @@ impl History {
         }
     }
 
-    /// When this memory was created. That also tells one run of a member from another.
+    /// When this memory was created, by the host's clock. That also tells one run of a member from
+    /// another.
     pub fn started_ns(&self) -> u64 {
         self.header.load(STARTED_NS)
     }
@@ -165,7 +167,8 @@ impl History {
             rules,
             rule: check.rule,
             key: check.key,
-            now_ns: wall_ns(),
+            // The caller has no cluster time, and the host's is close enough for the history.
+            now: ClusterTime::from_nanos(wall_ns()),
             name: &|| None,
         };
         self.note(occasion, Kind::Waited.into(), 0, waited_ns / 1_000_000);
@@ -202,7 +205,7 @@ impl History {
     /// admin API uses these notes to warn of a ban that would miss its client, or that would hit a
     /// proxy.
     #[cold]
-    pub fn note_client<'c>(
+    pub(crate) fn note_client<'c>(
         &self,
         samples: &Samples,
         checks: impl Iterator<Item = &'c Check>,
@@ -222,19 +225,19 @@ impl History {
         }
         let mut caller = Caller::default();
         describe(&mut caller);
-        let now_ns = gabion_driver::monotonic_ns();
+        let now = gabion_driver::monotonic_now();
         // The request has met no rule, or only dry runs.
         if !is_enforced {
-            self.note_unenforced(&caller, now_ns);
+            self.note_unenforced(&caller, now);
         }
         if !has_checks {
             return;
         }
-        self.note_address(&caller, now_ns);
+        self.note_address(&caller, now);
         if let Some(address) = caller.client()
             && samples.lists_networks()
         {
-            self.networks.record(address, samples.every, now_ns);
+            self.networks.record(address, samples.every, now);
         }
     }
 }

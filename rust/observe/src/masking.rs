@@ -97,7 +97,7 @@ pub fn label<'e>(
 }
 
 /// A key's text for the log, and whether it is masked. Does not allocate.
-pub fn logged_key(formatter: &Formatter, entries: &[Entry<'_>]) -> (Text, bool) {
+pub(crate) fn logged_key(formatter: &Formatter, entries: &[Entry<'_>]) -> (Text, bool) {
     match masked_entries(formatter, entries.iter().copied()) {
         Some((text, _)) => (text, true),
         None => (formatter.entries(entries.iter().copied()).0, false),

@@ -3,7 +3,7 @@
 mod migration;
 
 use gabion_pipeline::Entry;
-use gabion_rule::{Key, KeyHasher, OverrideUnit, RuleIdx, overrides};
+use gabion_rule::{ClusterTime, Key, KeyHasher, OverrideUnit, RuleIdx, overrides};
 use gabion_table::{Mem, Table};
 
 /// The domain under which limit overrides are reported.
@@ -34,14 +34,15 @@ impl Override<'_> {
     pub fn keys(
         &self,
         hasher: &KeyHasher,
-        (table, index): (&Table<impl Mem>, RuleIdx),
-        now_ns: u64,
+        table: &Table<impl Mem>,
+        index: RuleIdx,
+        now: ClusterTime,
     ) -> (Key, Key) {
         let key = overrides::key(hasher, self.unit, self.domain, self.entries);
         let Some(stored) = migration::stored_key(self, hasher) else {
             return (key, key);
         };
-        if table.read(index, stored, now_ns).used > table.read(index, key, now_ns).used {
+        if table.read(index, stored, now).used > table.read(index, key, now).used {
             (stored, key)
         } else {
             (key, stored)

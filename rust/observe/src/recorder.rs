@@ -7,7 +7,7 @@ use gabion_pipeline::bans::BanState;
 use gabion_pipeline::caller::Caller;
 use gabion_pipeline::stats::Said;
 use gabion_pipeline::{Check, Entry, Finding, Rules, Store};
-use gabion_rule::{CounterIdentity, Key, RuleIdx, RuleTable};
+use gabion_rule::{ClusterTime, CounterIdentity, Key, RuleIdx, RuleTable};
 
 use crate::denied::Denial;
 use crate::events::{Decided, Events};
@@ -63,8 +63,8 @@ pub struct Delayed<'d> {
     pub delay_ms: u64,
     /// False for a dry run, which only reports the delay.
     pub is_enforced: bool,
-    /// Cluster time.
-    pub now_ns: u64,
+    /// The time of the decision.
+    pub now: ClusterTime,
 }
 
 /// Records the decision of one request. It neither locks nor allocates, except to log a ban.
@@ -146,7 +146,7 @@ impl<P: Rules + Store, R: Request> Recorder<'_, P, R> {
             over: is_over,
             weight,
         };
-        keys.record(&sample, gabion_driver::monotonic_ns(), || {
+        keys.record(&sample, gabion_driver::monotonic_now(), || {
             self.key_name(check)
                 .map(|name| name.text)
                 .unwrap_or_default()
@@ -155,7 +155,7 @@ impl<P: Rules + Store, R: Request> Recorder<'_, P, R> {
 
     /// Records a denial, or the denial that a dry run reports, for the list of denied keys, for
     /// bans and for the history.
-    pub fn denial(&self, finding: Finding<'_>, now_ns: u64) {
+    pub fn denial(&self, finding: Finding<'_>, now: ClusterTime) {
         let check = finding.check;
         let has_ban = check.ban != BanState::Off;
         if self.denials == Denials::OfBans && !has_ban {
@@ -168,8 +168,8 @@ impl<P: Rules + Store, R: Request> Recorder<'_, P, R> {
         let denial = Denial {
             finding,
             is_shared: self.request.is_shared(check),
-            banned_client: check.banned_client(self.request, now_ns),
-            now_ns,
+            banned_client: check.banned_client(self.request, now),
+            now,
         };
         denial.record(keys, self.policy, self.events, &|| {
             if self.keeps_texts || has_ban {
@@ -190,7 +190,7 @@ impl<P: Rules + Store, R: Request> Recorder<'_, P, R> {
             rules: self.table,
             rule: delayed.rule,
             key: delayed.key,
-            now_ns: delayed.now_ns,
+            now: delayed.now,
             name: if self.keeps_texts {
                 delayed.name
             } else {
@@ -204,7 +204,7 @@ impl<P: Rules + Store, R: Request> Recorder<'_, P, R> {
     /// Serves a rule's `notify` and `metric_values`. `is_withheld` says that the request was
     /// denied, so that its hits were not charged.
     #[cold]
-    pub fn rule_options(&self, finding: Finding<'_>, is_withheld: bool, now_ns: u64) {
+    pub fn rule_options(&self, finding: Finding<'_>, is_withheld: bool, now: ClusterTime) {
         let check = finding.check;
         if check.notifies
             && let Some(events) = self.events
@@ -212,7 +212,7 @@ impl<P: Rules + Store, R: Request> Recorder<'_, P, R> {
             let decided = Decided {
                 rules: self.table,
                 finding,
-                now_ns,
+                now,
                 name: Some(&|| self.key_name(check)),
             };
             events.notify(decided, self.policy);

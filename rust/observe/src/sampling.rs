@@ -10,7 +10,7 @@ pub mod text;
 use gabion_table::RawMem;
 
 use crate::values::{SERIES_DEFAULT, ValueCounts};
-pub use keys::{HALF_LIFE_S, KEY_RULES, KEYS_PER_RULE, KeySample, KeySketches, KeyUse, TopKeys};
+pub use keys::{HALF_LIFE_S, KEYS_PER_RULE, KeySample, KeySketches, KeyUse, TopKeys};
 pub use latency::{BOUNDS_NS, Latency};
 pub use sampler::is_due;
 

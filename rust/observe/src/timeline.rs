@@ -25,7 +25,7 @@ use rings::{Locked, Rings};
 pub use rings::{RULES_MAX, Range};
 
 /// The size of the memory. Pages that are never touched cost nothing.
-pub const TIMELINE_BYTES: usize = Rings::BYTES;
+pub(crate) const TIMELINE_BYTES: usize = Rings::BYTES;
 /// The id of the member's own totals, in which a request is allowed or denied once however many
 /// rules it meets. Its delays and dry-run denials are the sums over the rules. The id is even, so
 /// it differs from every rule's.

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_pipeline::Entry;
 use gabion_pipeline::activity::UNMATCHED_MIN;
 use gabion_pipeline::stats::RuleStats;
@@ -64,7 +64,7 @@ impl Seen {
         if request.sender != Sender::Program && total < UNMATCHED_MIN {
             return;
         }
-        let period = monotonic_ns() / REPEAT_NS;
+        let period = monotonic_now().as_nanos() / REPEAT_NS;
         if self.period.load(Relaxed) != period {
             let is_first_in_period = self.period.swap(period, Relaxed) != period;
             if is_first_in_period {
@@ -74,21 +74,21 @@ impl Seen {
             }
         }
         // The hash covers the domain and the names, but no values. Its lowest bit is set, since 0
-        // marks an unused slot.
+        // marks an unused word.
         let hash = request
             .names()
             .chain(request.attributes())
             .fold(fnv1a(FNV_START, request.domain), fnv1a)
             | 1;
-        // Only the thread that takes an unused slot for this hash logs.
-        let mut slots = self.hashes.iter();
-        let Some(slot) = slots.find(|slot| [0, hash].contains(&slot.load(Relaxed))) else {
+        // Only the thread that takes an unused word for this hash logs.
+        let mut words = self.hashes.iter();
+        let Some(word) = words.find(|word| [0, hash].contains(&word.load(Relaxed))) else {
             return;
         };
-        if slot.load(Relaxed) != 0 {
+        if word.load(Relaxed) != 0 {
             return;
         }
-        if slot.compare_exchange(0, hash, Relaxed, Relaxed).is_ok() {
+        if word.compare_exchange(0, hash, Relaxed, Relaxed).is_ok() {
             request.log(table, stats);
         }
     }

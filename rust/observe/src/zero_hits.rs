@@ -1,7 +1,7 @@
 //! Warns about requests that escape a `concurrency` rule because they have 0 hits, which is
 //! intended only if the whole call only reads. spec: slt-13
 
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_pipeline::{Batch, Check};
 use gabion_rule::RuleTable;
 use gabion_support::throttle::Throttle;
@@ -13,7 +13,7 @@ pub fn warn_if_slot_is_skipped(batch: &Batch, rules: &RuleTable) {
     let Some(skipped) = batch.checks.iter().find(|check| skips_slot(check)) else {
         return;
     };
-    if !batch.checks.iter().any(is_more_than_a_read) || !THROTTLE.pass(monotonic_ns()) {
+    if !batch.checks.iter().any(is_more_than_a_read) || !THROTTLE.pass(monotonic_now()) {
         return;
     }
     if let Some(rule) = rules.rule(skipped.rule) {

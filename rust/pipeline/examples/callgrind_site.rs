@@ -22,7 +22,7 @@ use gabion_rule::attributes::{Found, Resolver};
 use gabion_rule::lists::{Builder, list_of};
 use gabion_rule::policy::parse_file;
 use gabion_rule::program::Program;
-use gabion_rule::{FlagIdx, KeyHasher, RuleIdx, RuleTable, Share};
+use gabion_rule::{ClusterTime, FlagIdx, KeyHasher, RuleIdx, RuleTable, Share};
 use gabion_table::{RawMem, SubSpec, Table};
 
 const POLICY: &str = "
@@ -40,7 +40,7 @@ limits:
 const USERS: u32 = 10_000;
 const COUNTED_REQUESTS: u32 = 1_000;
 const DAY_NS: u64 = 86_400_000_000_000;
-const START_NS: u64 = 20_000 * DAY_NS;
+const START: ClusterTime = ClusterTime::from_nanos(20_000 * DAY_NS);
 
 struct Site {
     rules: RuleTable,
@@ -101,7 +101,7 @@ impl Site {
         })
     }
 
-    /// The values of a request, by slot.
+    /// The values of a request, by the index of their source.
     fn request(&self, user: u32) -> Vec<String> {
         let value = |name: &[u8]| match name {
             b"key" => user.to_string(),
@@ -114,8 +114,8 @@ impl Site {
     }
 
     #[inline(always)]
-    fn admit(&self, batch: &mut Batch, values: &[String], now_ns: u64) {
-        let source = |slot: u16| Found::of(values[usize::from(slot)].as_bytes());
+    fn admit(&self, batch: &mut Batch, values: &[String], now: ClusterTime) {
+        let source = |index: u16| Found::of(values[usize::from(index)].as_bytes());
         let progress = Resolver::with(self.rules.attributes(), &source, |values| {
             batch.run(
                 self,
@@ -124,7 +124,7 @@ impl Site {
                 |selector| {
                     selector.program(&self.program, values, &[]);
                 },
-                |_| now_ns,
+                |_| now,
                 |finding, _| {
                     let stats = &self.stats[usize::from(finding.check.rule)];
                     finding.count_admitted(|counter, n| stats.add_unshared(counter, n));
@@ -134,17 +134,17 @@ impl Site {
         assert!(matches!(progress, Progress::Admitted(_)));
     }
 
-    fn visit_all(&self, batch: &mut Batch, now_ns: u64) {
+    fn visit_all(&self, batch: &mut Batch, now: ClusterTime) {
         for user in 0..USERS {
-            self.admit(batch, &self.request(user), now_ns);
+            self.admit(batch, &self.request(user), now);
         }
     }
 }
 
 /// The function that callgrind counts.
 #[inline(never)]
-fn decide_request(site: &Site, batch: &mut Batch, values: &[String], now_ns: u64) {
-    site.admit(batch, values, now_ns);
+fn decide_request(site: &Site, batch: &mut Batch, values: &[String], now: ClusterTime) {
+    site.admit(batch, values, now);
 }
 
 /// Repeats a statement 16 times.
@@ -184,18 +184,18 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut batch = Batch::default();
     batch.cache_key_states();
     if std::env::args().nth(1).as_deref() == Some("returned") {
-        let earlier_ns = START_NS - 9 * DAY_NS;
-        site.visit_all(&mut batch, earlier_ns);
-        site.table.drain_dirty(usize::MAX, earlier_ns, &mut |_| {});
-        site.table.scrub(&mut 0, usize::MAX, START_NS, &mut |_| {});
+        let earlier = START - 9 * DAY_NS;
+        site.visit_all(&mut batch, earlier);
+        site.table.drain_dirty(usize::MAX, earlier, &mut |_| {});
+        site.table.scrub(&mut 0, usize::MAX, START, &mut |_| {});
         assert_eq!(site.table.stats().live, 0);
     }
-    site.visit_all(&mut batch, START_NS);
+    site.visit_all(&mut batch, START);
     let data = vec![1; 64 << 10];
     for n in 0..COUNTED_REQUESTS {
         let values = site.request(n * 7_919 % USERS);
         empty_caches(black_box(&data));
-        decide_request(&site, &mut batch, &values, START_NS + u64::from(n));
+        decide_request(&site, &mut batch, &values, START + u64::from(n));
     }
     Ok(())
 }

@@ -3,6 +3,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use gabion_rule::ClusterTime;
+
 use crate::stats::{Counter, RuleStats};
 
 /// The word among a rule's statistics that holds the time of its last match, in seconds since 1970.
@@ -12,10 +14,10 @@ pub const LAST_MATCH: usize = 11;
 pub const UNMATCHED_MIN: u64 = 100;
 
 impl RuleStats {
-    /// Notes a match at this cluster time.
+    /// Notes a match.
     #[inline]
-    pub fn note_match(&self, now_ns: u64) {
-        self.0[LAST_MATCH].store(now_ns / 1_000_000_000, Relaxed); // a statistic needs no ordering
+    pub fn note_match(&self, now: ClusterTime) {
+        self.0[LAST_MATCH].store(now.as_secs(), Relaxed); // a statistic needs no ordering
     }
 
     /// The time of the rule's last match, in seconds since 1970; `None` if it has had none.

@@ -21,7 +21,7 @@ use gabion_admit::exact::Ruling;
 use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_rule::denied::Scope;
 use gabion_rule::manual::Kind;
-use gabion_rule::{Holds, Mode};
+use gabion_rule::{ClusterTime, Holds, Mode};
 use gabion_table::Charge;
 use gabion_table::denied::{DeniedKeys, Struck};
 use smallvec::SmallVec;
@@ -32,7 +32,12 @@ use super::waits::CLOSED_WAIT_NS;
 use super::{Batch, Check, Rules, Store};
 
 /// A millisecond, in nanoseconds. Bans are timed in milliseconds.
-pub(super) const MS_NS: u64 = 1_000_000;
+const MS_NS: u64 = 1_000_000;
+
+#[inline]
+fn at_millis(time_ms: u64) -> ClusterTime {
+    ClusterTime::from_nanos(time_ms * MS_NS)
+}
 
 /// What `ban` has meant for one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,7 +107,7 @@ impl Check {
         if self.standing == Standing::Closed {
             return None;
         }
-        let client = self.banned_client(store, now_ms * MS_NS);
+        let client = self.banned_client(store, at_millis(now_ms));
         let of_client = client.map(|client| (Kind::Ban, client.hold.until_ms));
         let terms = keys.manual(self.key, now_ms).into_iter().chain(of_client);
         let bans = terms.filter(|(kind, _)| *kind == Kind::Ban);
@@ -137,8 +142,8 @@ struct BannedCheck {
 impl Batch {
     /// Finds the banned keys, and whether any of them denies the request. A ban under a dry run is
     /// listed, but denies nothing.
-    pub(super) fn find_bans(&mut self, store: &impl Store, now_ns: u64) -> (Banned, bool) {
-        let now_ms = now_ns / MS_NS;
+    pub(super) fn find_bans(&mut self, store: &impl Store, now: ClusterTime) -> (Banned, bool) {
+        let now_ms = now.as_millis();
         let mut banned = Banned::default();
         let mut denies = false;
         for (position, check) in self.checks.iter_mut().enumerate() {
@@ -178,7 +183,7 @@ impl Batch {
         store: &impl Store,
         rulings: &[(usize, Ruling)],
         banned: &mut Banned,
-        now_ns: u64,
+        now: ClusterTime,
     ) {
         for position in 0..self.checks.len() {
             let check = self.checks[position];
@@ -207,7 +212,7 @@ impl Batch {
             }
             let subject = (ban.scope, check.key);
             let (state, until_ms) =
-                match keys.strike(subject, ban.seconds, ban.after, now_ns / MS_NS) {
+                match keys.strike(subject, ban.seconds, ban.after, now.as_millis()) {
                     Struck::Counted => (BanState::Clear, None),
                     Struck::Began(until_ms) => (BanState::Began, Some(until_ms)),
                     Struck::Banned(until_ms) => (BanState::Banned, Some(until_ms)),
@@ -233,7 +238,7 @@ impl Banned {
     }
 
     /// Makes the verdicts denials that last as long as the ban, or as the limit if that is longer.
-    pub(super) fn apply(&self, charges: &mut [Charge], now_ns: u64) {
+    pub(super) fn apply(&self, charges: &mut [Charge], now: ClusterTime) {
         for &BannedCheck { position, until_ms } in &self.0 {
             let found = charges[position].verdict;
             // These two values stay under a limit of 0, whose client is told to wait a minute.
@@ -241,7 +246,7 @@ impl Banned {
             let mut reset_ns = CLOSED_WAIT_NS;
             if let Some(until_ms) = until_ms {
                 limit = found.reading.limit;
-                reset_ns = (until_ms * MS_NS).saturating_sub(now_ns);
+                reset_ns = at_millis(until_ms).nanos_since(now);
                 if found.outcome == Outcome::Denied {
                     reset_ns = reset_ns.max(found.retry_after_ns);
                 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use gabion_admit::exact::Ruling;
 use gabion_admit::{Outcome, Verdict};
-use gabion_rule::{Counted, Holds, Mode};
+use gabion_rule::{ClusterTime, Counted, Holds, Mode};
 use gabion_table::limits::CHARGES_MAX;
 use gabion_table::{Charge, FailOpen, Table};
 
@@ -61,20 +61,20 @@ impl Check {
 #[derive(Clone, Copy, Debug)]
 pub struct Charged {
     denied: bool,
-    now_ns: u64,
+    now: ClusterTime,
 }
 
 impl Charged {
     /// The outcome of the fast path, `Batch::run`.
     #[inline(always)]
-    pub(crate) fn in_one_call(denied: bool, now_ns: u64) -> Charged {
-        Charged { denied, now_ns }
+    pub(crate) fn in_one_call(denied: bool, now: ClusterTime) -> Charged {
+        Charged { denied, now }
     }
 
     /// The time of the decision.
     #[inline]
-    pub fn now_ns(self) -> u64 {
-        self.now_ns
+    pub fn now(self) -> ClusterTime {
+        self.now
     }
 }
 
@@ -86,30 +86,30 @@ impl Batch {
     pub fn decide(
         &mut self,
         store: &impl Store,
-        now_ns: u64,
+        now: ClusterTime,
         record: impl FnMut(Finding<'_>, bool),
     ) -> Summary<'_> {
-        let charged = self.charge(store, now_ns);
+        let charged = self.charge(store, now);
         self.report(charged, record)
     }
 
     /// The first half of [`Batch::decide`]: charges the counters, and sets each verdict.
     #[inline(always)]
-    pub fn charge(&mut self, store: &impl Store, now_ns: u64) -> Charged {
-        let one_call = self.prepare(store, now_ns);
+    pub fn charge(&mut self, store: &impl Store, now: ClusterTime) -> Charged {
+        let one_call = self.prepare(store, now);
         let denied = match self.checks.first() {
             None => false,
             Some(first) if one_call && self.rulings.is_empty() => {
-                in_zone(store, first.zone, &mut self.charges, now_ns)
+                in_zone(store, first.zone, &mut self.charges, now)
             }
-            Some(_) => self.decide_slowly(store, now_ns),
+            Some(_) => self.decide_slowly(store, now),
         };
         if denied {
             // A denial that no wait can end, as of a cost above the limit, gets a long
             // `Retry-After`.
             waits::extend_hopeless(&self.checks, &mut self.charges);
         }
-        Charged { denied, now_ns }
+        Charged { denied, now }
     }
 
     /// The second half of [`Batch::decide`]: passes each finding to `record`, and summarises them.
@@ -131,9 +131,9 @@ impl Batch {
     /// Decides a request that one table call cannot, as with a ban or a metered check, and consumes
     /// the owners' rulings.
     #[cold]
-    fn decide_slowly(&mut self, store: &impl Store, now_ns: u64) -> bool {
+    fn decide_slowly(&mut self, store: &impl Store, now: ClusterTime) -> bool {
         let rulings = std::mem::take(&mut self.rulings);
-        let (mut banned, is_banned) = self.find_bans(store, now_ns);
+        let (mut banned, is_banned) = self.find_bans(store, now);
         let refused = is_banned || rulings.iter().any(|(_, r)| matches!(r, Ruling::Denied(_)));
         if !self.takes_slots {
             // This adapter will not report the real cost, so each estimate is charged now.
@@ -145,20 +145,20 @@ impl Batch {
         let denied = merged(&self.checks, &mut self.charges, &mut |checks, charges| {
             let slots = slots.as_deref_mut();
             let action = Action::Decide { refused, slots };
-            scaled::run(store, checks, charges, action, now_ns)
+            scaled::run(store, checks, charges, action, now)
         });
         // Strikes go by the local verdicts, so they come before the owners' verdicts replace those.
         // Bans are applied last, since they override both.
-        self.strike(store, &rulings, &mut banned, now_ns);
+        self.strike(store, &rulings, &mut banned, now);
         overrule(&rulings, &self.checks, &mut self.charges, denied);
-        banned.apply(&mut self.charges, now_ns);
+        banned.apply(&mut self.charges, now);
         denied
     }
 
     /// Finds the verdicts that [`Batch::decide`] would give, without charging. It assumes that
     /// peers still hold the slots that they last reported.
-    pub fn preview(&mut self, store: &impl Store, now_ns: u64) -> Summary<'_> {
-        self.preview_with(store, Sight::All, now_ns)
+    pub fn preview(&mut self, store: &impl Store, now: ClusterTime) -> Summary<'_> {
+        self.preview_with(store, Sight::All, now)
     }
 
     /// As `preview`, where `sight` says whose slots count: none, this member's, or those of all.
@@ -166,14 +166,14 @@ impl Batch {
         &mut self,
         store: &impl Store,
         sight: Sight,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Summary<'_> {
-        self.prepare(store, now_ns);
-        let (banned, is_banned) = self.find_bans(store, now_ns);
+        self.prepare(store, now);
+        let (banned, is_banned) = self.find_bans(store, now);
         let denied = merged(&self.checks, &mut self.charges, &mut |checks, charges| {
-            scaled::run(store, checks, charges, Action::Preview(sight), now_ns)
+            scaled::run(store, checks, charges, Action::Preview(sight), now)
         });
-        banned.apply(&mut self.charges, now_ns);
+        banned.apply(&mut self.charges, now);
         if denied || is_banned {
             waits::extend_hopeless(&self.checks, &mut self.charges);
         }
@@ -187,7 +187,7 @@ impl Batch {
     /// Builds the charges, applies manual bans and exemptions, and returns whether one table call
     /// can decide them all.
     #[inline(always)]
-    fn prepare(&mut self, store: &impl Store, now_ns: u64) -> bool {
+    fn prepare(&mut self, store: &impl Store, now: ClusterTime) -> bool {
         let checks = &mut *self.checks;
         let mut one_call = checks.len() <= CHARGES_MAX;
         let has_several = checks.len() > 1;
@@ -205,7 +205,7 @@ impl Batch {
                 // Two cheap tests rule out most checks: whether any network is banned or exempt,
                 // and whether this key may be.
                 if keys.has_clients() || keys.may_be_manual(check.key) {
-                    check.follow_manual(store, table, &mut client, now_ns);
+                    check.follow_manual(store, table, &mut client, now);
                 }
                 if let Some(limit) = check.limit {
                     // The gossip thread judges by a key's own limit how urgent its hits are.
@@ -225,14 +225,14 @@ impl Batch {
 /// Decides charges of one zone in one table call, and returns whether they were denied. They fail
 /// open if the zone has no table.
 #[inline(never)]
-fn in_zone(store: &impl Store, zone: u16, charges: &mut [Charge], now_ns: u64) -> bool {
+fn in_zone(store: &impl Store, zone: u16, charges: &mut [Charge], now: ClusterTime) -> bool {
     let Some(table) = store.counters(zone) else {
         for charge in charges {
             charge.fail_open = Some(FailOpen::UnknownRule);
         }
         return false;
     };
-    table.denies(charges, now_ns)
+    table.denies(charges, now)
 }
 
 /// Decides or previews checks of distinct counters, and returns whether they are denied.
@@ -283,7 +283,7 @@ pub(super) fn peek(
     store: &impl Store,
     checks: &[Check],
     charges: &mut [Charge],
-    now_ns: u64,
+    now: ClusterTime,
 ) -> bool {
     let mut denied = false;
     for (check, charge) in checks.iter().zip(charges) {
@@ -292,7 +292,7 @@ pub(super) fn peek(
         if charge.mode == Mode::DryRun {
             probe[0].mode = Mode::Enforce;
         }
-        in_zone(store, check.zone, &mut probe, now_ns);
+        in_zone(store, check.zone, &mut probe, now);
         charge.verdict = probe[0].verdict;
         charge.fail_open = probe[0].fail_open;
         // The table has seen only the saturated hits, which may have fitted.
@@ -312,9 +312,9 @@ pub(super) fn in_two_passes(
     checks: &[Check],
     charges: &mut [Charge],
     refused: bool,
-    now_ns: u64,
+    now: ClusterTime,
 ) -> bool {
-    let mut denied = peek(store, checks, charges, now_ns) || refused;
+    let mut denied = peek(store, checks, charges, now) || refused;
     let mut done = 0;
     let zones = checks.chunk_by(|a, b| a.zone == b.zone);
     for call in zones.flat_map(|zone| zone.chunks(CHARGES_MAX)) {
@@ -322,7 +322,7 @@ pub(super) fn in_two_passes(
             break;
         }
         let call_charges = &mut charges[done..][..call.len()];
-        denied = in_zone(store, call[0].zone, call_charges, now_ns);
+        denied = in_zone(store, call[0].zone, call_charges, now);
         done += call.len();
     }
     // A denial has stopped the calls, but overdrafts record their hits anyway.
@@ -331,7 +331,7 @@ pub(super) fn in_two_passes(
             store,
             checks[position].zone,
             &mut charges[position..=position],
-            now_ns,
+            now,
         );
     }
     denied

@@ -29,9 +29,9 @@ pub struct Lookup<'e> {
 }
 
 impl<'e> Source<'e> for Lookup<'e> {
-    fn raw(&self, slot: u16) -> Found<'e> {
-        // The rule table has numbered the names that its rules read, and `slot` is such a number.
-        let name = self.table.sources().name(slot);
+    fn raw(&self, index: u16) -> Found<'e> {
+        // The rule table has numbered the names that its rules read, and `index` is such a number.
+        let name = self.table.sources().name(index);
         let entry = self.descriptor.0.iter().find(|(key, _)| *key == name);
         found(name, entry.map(|(_, value)| *value))
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling};
 use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_rule::own_limits::rows::{Tally, is_kin};
-use gabion_rule::{Counted, Holds, Key, Mode};
+use gabion_rule::{ClusterTime, Counted, Holds, Key, Mode};
 use gabion_table::Charge;
 
 use super::bans::BanState;
@@ -37,7 +37,13 @@ impl Check {
 
     /// Whether slots that may have been freed already could deny this check. `checks` are all those
     /// of its request, and `sure` says which slots are known to be in use.
-    fn is_in_doubt(&self, checks: &[Check], store: &impl Store, sure: Sight, now_ns: u64) -> bool {
+    fn is_in_doubt(
+        &self,
+        checks: &[Check],
+        store: &impl Store,
+        sure: Sight,
+        now: ClusterTime,
+    ) -> bool {
         if !self.holds() || !self.is_enforced() || self.is_seated {
             return false;
         }
@@ -46,7 +52,7 @@ impl Check {
         };
         // A token bucket with tiers has one row for each rate (`Plans` finds it), and holds slots
         // under that row's key.
-        let key = Plans::of(store, self, now_ns).map_or(self.key, |plans| plans.row());
+        let key = Plans::of(store, self, now).map_or(self.key, |plans| plans.row());
         let in_use = slots.read(Check { key, ..*self }.slot_id(store));
         let unsure = match sure {
             Sight::None => in_use.remote + in_use.own,
@@ -71,7 +77,8 @@ impl Check {
     }
 
     /// Whether a counter is its own, or another row of its key.
-    fn has_counter(&self, (name, row): Counter, names: Names<'_>) -> bool {
+    fn has_counter(&self, counter: Counter, names: Names<'_>) -> bool {
+        let (name, row) = counter;
         let own = self.counter(names);
         own.is_some_and(|(own_name, key)| own_name == name && is_kin(key, row))
     }
@@ -93,24 +100,24 @@ impl Finding<'_> {
     /// check charges, under the limit that the key's other rows leave. With a limit of 1,000 and
     /// 300 hits in other rows, it claims under a limit of 700 hits. A claim that `is_for_slots` is
     /// on the row under which the slots are held.
-    pub(super) fn ask(self, store: &impl Store, is_for_slots: bool, now_ns: u64) -> Ask {
+    pub(super) fn ask(self, store: &impl Store, is_for_slots: bool, now: ClusterTime) -> Ask {
         let check = self.check;
         let mut ask = Ask {
             row: check.slot_key(),
             hits: check.weight(),
             limit: self.claimed_limit(),
         };
-        if let Some(plans) = Plans::of(store, check, now_ns) {
+        if let Some(plans) = Plans::of(store, check, now) {
             ask.row = plans.row();
         } else if let Some(table) = store.counters(check.zone) {
             // A key that has outgrown its ordinary row is charged in a coarse row, but its slots
             // stay under the ordinary row's key.
-            let tally = match check.tally(table, now_ns) {
+            let tally = match check.tally(table, now) {
                 Tally::Coarse if is_for_slots => Tally::Ordinary,
                 tally => tally,
             };
             // The hits in the key's other rows. Without any, only a coarse row changes the claim.
-            let beside = check.hits_beside(tally, table, now_ns);
+            let beside = check.hits_beside(tally, table, now);
             if beside > 0 || tally == Tally::Coarse {
                 let unit = u64::from(tally.unit(check.meter.unit));
                 let limit = check.full_limit().unwrap_or(ask.limit.into());
@@ -151,7 +158,7 @@ impl Batch {
 
     /// The claims that must be ruled on, sorted: those of exact checks, and those of checks that
     /// unconfirmed slots would deny. There are none if the request is denied regardless at
-    /// `now_ns`; it is then decided at once, at that time. Checks that are charged after the
+    /// `now`; it is then decided at once, at that time. Checks that are charged after the
     /// response are held as `until` says.
     ///
     /// All members sort claims alike, so that no requests wait for each other in a cycle. A check
@@ -162,7 +169,7 @@ impl Batch {
         names: Names<'_>,
         until: Hold,
         store: &impl Store,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Vec<Claim> {
         // Without rulings, this only marks which checks are exact.
         self.apply(names, &[]);
@@ -170,7 +177,7 @@ impl Batch {
         let has_doubt = self
             .checks
             .iter()
-            .any(|check| check.is_in_doubt(&self.checks, store, sure, now_ns));
+            .any(|check| check.is_in_doubt(&self.checks, store, sure, now));
         let may_wait = has_doubt || self.checks.iter().any(Check::asks);
         if !may_wait {
             return Vec::new();
@@ -178,17 +185,17 @@ impl Batch {
         // A key that has changed its tier gets a new row, which begins with the key's debt. The
         // owner of that row must learn of the debt before the request is decided.
         for check in &self.checks {
-            if let Some(mut plans) = Plans::of(store, check, now_ns) {
+            if let Some(mut plans) = Plans::of(store, check, now) {
                 plans.begin(check);
             }
         }
-        if self.is_refused(store, sure, now_ns) {
+        if self.is_refused(store, sure, now) {
             return Vec::new();
         }
         // The preview above left the doubtful slots out. This one counts them, to find the checks
         // that they would deny.
         if has_doubt {
-            self.preview(store, now_ns);
+            self.preview(store, now);
         }
         // Descriptors that share a counter make one claim for the sum of their hits.
         let mut claims = BTreeMap::<_, u32>::new();
@@ -210,7 +217,7 @@ impl Batch {
                 continue;
             };
             if let Some((name, _)) = check.counter(names) {
-                let ask = finding.ask(store, hold == Hold::Confirm, now_ns);
+                let ask = finding.ask(store, hold == Hold::Confirm, now);
                 let hits = claims
                     .entry(((name, ask.row), ask.limit, hold))
                     .or_default();
@@ -229,8 +236,8 @@ impl Batch {
     }
 
     /// Previews the batch, and returns whether it is denied by anything that it cannot wait for.
-    pub(super) fn is_refused(&mut self, store: &impl Store, sure: Sight, now_ns: u64) -> bool {
-        if !self.preview_with(store, sure, now_ns).denied {
+    pub(super) fn is_refused(&mut self, store: &impl Store, sure: Sight, now: ClusterTime) -> bool {
+        if !self.preview_with(store, sure, now).denied {
             return false;
         }
         let mut denials = self.findings().filter(|found| found.said() == Said::Denied);
@@ -319,9 +326,14 @@ pub(super) fn overrule(
     }
 }
 
-/// How a decision at `now_ns` ends the claim on a counter: whether it charged that counter, and for
+/// How a decision at `now` ends the claim on a counter: whether it charged that counter, and for
 /// a reservation how much.
-pub fn ending(counter: Counter, names: Names<'_>, summary: &Summary<'_>, now_ns: u64) -> Ending {
+pub fn ending(
+    counter: Counter,
+    names: Names<'_>,
+    summary: &Summary<'_>,
+    now: ClusterTime,
+) -> Ending {
     // A denial by envoyproxy/ratelimit's quota mode comes after the hits were charged.
     let withheld = summary.denied && !summary.denied_by_quotas;
     let mut on_counter = summary
@@ -329,27 +341,27 @@ pub fn ending(counter: Counter, names: Names<'_>, summary: &Summary<'_>, now_ns:
         .filter(|found| found.check.has_counter(counter, names));
     match on_counter.find(|found| found.recorded_hits(withheld) > 0) {
         Some(found) if found.check.meter.holds == Holds::Reservation => {
-            Ending::Settled(now_ns, found.check.weight())
+            Ending::Settled(now, found.check.weight())
         }
-        Some(_) => Ending::Charged(now_ns),
+        Some(_) => Ending::Charged(now),
         None => Ending::Unused,
     }
 }
 
-/// What the decision of a request at `now_ns` does with each claim, by index. Claims that are held
+/// What the decision of a request at `now` does with each claim, by index. Claims that are held
 /// until the response are left out; [`ending`] gives theirs after the late charge. A claim that
 /// waits for a caller's report ends as `Running`. A denied request ends all its claims now.
 pub fn endings<'e>(
     rulings: &'e [(Claim, Ruling)],
     names: Names<'e>,
     summary: &'e Summary<'_>,
-    now_ns: u64,
+    now: ClusterTime,
 ) -> impl Iterator<Item = (usize, Ending)> + 'e {
     let claims = rulings.iter().map(|(claim, _)| claim).enumerate();
     claims.filter_map(move |(position, claim)| match claim.hold {
         Hold::Response if !summary.denied => None,
         Hold::Report if !summary.denied => Some((position, Ending::Running)),
-        _ => Some((position, ending(claim.counter, names, summary, now_ns))),
+        _ => Some((position, ending(claim.counter, names, summary, now))),
     })
 }
 

@@ -17,6 +17,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst, fence};
 
+use gabion_rule::Monotonic;
+
 use crate::wake::{Allowance, POLL_MAX_NS, POLL_MIN_NS, Sleep};
 
 /// On average, requests wake a driver at most this often. It exceeds the interval between polls,
@@ -61,20 +63,20 @@ impl Idle {
     /// Notes a request, or the end of one. Returns whether the caller must wake the driver, which
     /// is true at most once per rest.
     #[inline(always)]
-    pub fn note_request(&self, now_ns: impl FnOnce() -> u64) -> bool {
+    pub fn note_request(&self, now: impl FnOnce() -> Monotonic) -> bool {
         if self.state.load(SeqCst) == ACTIVE {
             return false;
         }
-        self.activate(now_ns)
+        self.activate(now)
     }
 
     #[cold]
     #[inline(never)]
-    fn activate(&self, now_ns: impl FnOnce() -> u64) -> bool {
+    fn activate(&self, now: impl FnOnce() -> Monotonic) -> bool {
         // The time is stored before the state changes, so `Rest::end` finds it once it sees
         // `ACTIVE`.
         if self.state.load(SeqCst) == RESTING {
-            self.woken_ns.store(now_ns(), SeqCst);
+            self.woken_ns.store(now().as_nanos(), SeqCst);
         }
         self.state.swap(ACTIVE, SeqCst) == RESTING
     }
@@ -84,33 +86,33 @@ impl Idle {
 #[derive(Debug, Default)]
 pub struct Rest {
     /// The last poll that followed a request.
-    request_ns: u64,
+    request_at: Monotonic,
     /// A token bucket of wake-ups, kept as the time at which it is full again. Each wake-up moves
     /// that time [`WAKE_EVERY_NS`] further.
-    paid_ns: u64,
+    refilled_at: Monotonic,
     /// The planned end of the current rest.
-    until_ns: Option<u64>,
+    until: Option<Monotonic>,
 }
 
 /// The times that a rest is planned from.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     /// The present.
-    pub now_ns: u64,
+    pub now: Monotonic,
     /// How long the driver's own work lets it go without a poll.
     pub longest_ns: u64,
     /// Its next timer.
-    pub deadline_ns: Option<u64>,
+    pub deadline: Option<Monotonic>,
 }
 
 impl Rest {
     /// Notes that a poll begins. Call it before the table is read.
-    pub fn start_poll(&mut self, idle: &Idle, now_ns: u64) {
+    pub fn start_poll(&mut self, idle: &Idle, now: Monotonic) {
         if idle.state.swap(QUIET, SeqCst) == ACTIVE {
-            self.request_ns = now_ns;
+            self.request_at = now;
             // A poll that follows a request takes one wake-up from the token bucket. The upper
             // bound limits the debt, so that rests resume soon after heavy traffic ends.
-            self.paid_ns = self.paid_ns.clamp(now_ns, now_ns + WAKE_CREDIT_NS) + WAKE_EVERY_NS;
+            self.refilled_at = self.refilled_at.clamp(now, now + WAKE_CREDIT_NS) + WAKE_EVERY_NS;
         }
         // A request writes its row and then reads the state. Either that request sees the swap
         // above, and prevents or ends the next rest, or this poll sees its row.
@@ -119,16 +121,16 @@ impl Rest {
 
     /// Lengthens a sleep, unless requests are frequent or one has come since the last poll.
     pub fn begin(&mut self, idle: &Idle, sleep: Sleep, plan: Plan) -> Sleep {
-        let now_ns = plan.now_ns;
-        let mut poll_ns = now_ns.saturating_add(plan.longest_ns.min(REST_MAX_NS));
-        let last_poll_ns = self.request_ns + LAST_POLL_AFTER_NS;
-        if now_ns < last_poll_ns {
-            poll_ns = poll_ns.min(last_poll_ns);
+        let now = plan.now;
+        let mut poll_at = now.saturating_add(plan.longest_ns.min(REST_MAX_NS));
+        let last_poll_at = self.request_at + LAST_POLL_AFTER_NS;
+        if now < last_poll_at {
+            poll_at = poll_at.min(last_poll_at);
         }
-        // `paid_ns` is a token bucket of wake-ups, and this says that it is empty.
-        let is_busy = self.paid_ns > now_ns + WAKE_CREDIT_NS;
+        // `refilled_at` is a token bucket of wake-ups, and this says that it is empty.
+        let is_busy = self.refilled_at > now + WAKE_CREDIT_NS;
         // A rest that ends no later than the ordinary sleep would save nothing.
-        if is_busy || poll_ns <= sleep.poll_ns {
+        if is_busy || poll_at <= sleep.poll_at {
             return sleep;
         }
         // If a request has come since the poll began, the poll may have missed its hits.
@@ -136,29 +138,29 @@ impl Rest {
             return sleep;
         }
         // A timer ends the rest early, but even an overdue timer leaves the shortest sleep.
-        let timer_ns = plan.deadline_ns.unwrap_or(u64::MAX);
-        let until_ns = poll_ns.min(timer_ns.max(now_ns + POLL_MIN_NS));
-        self.until_ns = Some(until_ns);
+        let timer_at = plan.deadline.unwrap_or(Monotonic::MAX);
+        let until = poll_at.min(timer_at.max(now + POLL_MIN_NS));
+        self.until = Some(until);
         Sleep {
-            poll_ns,
-            until_ns,
+            poll_at,
+            until,
             wakeable: true,
         }
     }
 
     /// Whether the current sleep is a rest.
     pub fn is_resting(&self) -> bool {
-        self.until_ns.is_some()
+        self.until.is_some()
     }
 
     /// Call it after any sleep. If that was a rest, returns how long ago it should have ended, by
     /// its plan or by a request. That delay counts as a stall.
-    pub fn end(&mut self, idle: &Idle, now_ns: u64) -> Option<u64> {
-        let mut due_ns = self.until_ns.take()?;
+    pub fn end(&mut self, idle: &Idle, now: Monotonic) -> Option<u64> {
+        let mut due_at = self.until.take()?;
         if idle.state.load(SeqCst) == ACTIVE {
-            due_ns = due_ns.min(idle.woken_ns.load(SeqCst));
+            due_at = due_at.min(Monotonic::from_nanos(idle.woken_ns.load(SeqCst)));
         }
-        Some(now_ns.saturating_sub(due_ns))
+        Some(now.nanos_since(due_at))
     }
 }
 
@@ -168,26 +170,30 @@ mod tests {
 
     const MS: u64 = 1_000_000;
 
+    fn at_ms(ms: u64) -> Monotonic {
+        Monotonic::from_nanos(ms * MS)
+    }
+
     /// Polls at `now_ms`, in a driver that polls every 10 ms. Returns the length of the next sleep.
     fn poll(rest: &mut Rest, idle: &Idle, now_ms: u64) -> u64 {
-        rest.end(idle, now_ms * MS);
-        rest.start_poll(idle, now_ms * MS);
+        rest.end(idle, at_ms(now_ms));
+        rest.start_poll(idle, at_ms(now_ms));
         sleep_ms(rest, idle, now_ms)
     }
 
     fn sleep_ms(rest: &mut Rest, idle: &Idle, now_ms: u64) -> u64 {
-        let now_ns = now_ms * MS;
+        let now = at_ms(now_ms);
         let sleep = Sleep {
-            poll_ns: now_ns + 10 * MS,
-            until_ns: now_ns + 10 * MS,
+            poll_at: now + 10 * MS,
+            until: now + 10 * MS,
             wakeable: true,
         };
         let plan = Plan {
-            now_ns,
+            now,
             longest_ns: u64::MAX,
-            deadline_ns: None,
+            deadline: None,
         };
-        (rest.begin(idle, sleep, plan).until_ns - now_ns) / MS
+        (rest.begin(idle, sleep, plan).until - now) / MS
     }
 
     #[test]
@@ -196,9 +202,9 @@ mod tests {
         let mut rest = Rest::default();
         assert_eq!(poll(&mut rest, &idle, 0), 250);
         assert_eq!(poll(&mut rest, &idle, 250), 1_000);
-        assert!(idle.note_request(|| 330 * MS));
-        assert!(!idle.note_request(|| 331 * MS));
-        assert_eq!(rest.end(&idle, 335 * MS), Some(5 * MS));
+        assert!(idle.note_request(|| at_ms(330)));
+        assert!(!idle.note_request(|| at_ms(331)));
+        assert_eq!(rest.end(&idle, at_ms(335)), Some(5 * MS));
         assert_eq!(poll(&mut rest, &idle, 335), 250);
     }
 
@@ -206,10 +212,10 @@ mod tests {
     fn a_request_during_a_poll_prevents_a_rest() {
         let idle = Idle::default();
         let mut rest = Rest::default();
-        rest.start_poll(&idle, 0);
-        assert!(!idle.note_request(|| 0));
+        rest.start_poll(&idle, at_ms(0));
+        assert!(!idle.note_request(|| at_ms(0)));
         assert_eq!(sleep_ms(&mut rest, &idle, 0), 10);
-        assert_eq!(rest.end(&idle, 10 * MS), None);
+        assert_eq!(rest.end(&idle, at_ms(10)), None);
     }
 
     #[test]
@@ -223,7 +229,7 @@ mod tests {
                 if now_ms >= due_ms {
                     due_ms = now_ms + poll(&mut rest, &idle, now_ms);
                 }
-                if (now_ms - 1_000) % every_ms == 0 && idle.note_request(|| now_ms * MS) {
+                if (now_ms - 1_000) % every_ms == 0 && idle.note_request(|| at_ms(now_ms)) {
                     wakes += 1;
                     due_ms = now_ms + poll(&mut rest, &idle, now_ms);
                 }
@@ -237,8 +243,8 @@ mod tests {
         let idle = Idle::default();
         let mut rest = Rest::default();
         poll(&mut rest, &idle, 0);
-        assert_eq!(rest.end(&idle, 50 * MS), Some(0));
+        assert_eq!(rest.end(&idle, at_ms(50)), Some(0));
         poll(&mut rest, &idle, 250);
-        assert_eq!(rest.end(&idle, 1_400 * MS), Some(150 * MS));
+        assert_eq!(rest.end(&idle, at_ms(1_400)), Some(150 * MS));
     }
 }

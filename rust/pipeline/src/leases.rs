@@ -22,8 +22,10 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
+use std::ops::Sub;
 
 use gabion_admit::exact::Claim;
+use gabion_rule::ClusterTime;
 use gabion_rule::in_flight::{Part, Report, Transfer};
 
 use super::lifecycle::{Catalog as _, Charging, Host, Lifecycle};
@@ -33,17 +35,34 @@ use crate::Check;
 /// How long a record is kept after its expiry.
 const RECORD_NS: u64 = 24 * 3_600 * 1_000_000_000;
 
-/// One lease.
+/// When a record has paid its estimates. It is never 0, so that an `Option` does not enlarge each
+/// of a million leases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PaidAt(NonZeroU64);
+
+impl PaidAt {
+    fn new(time: ClusterTime) -> Option<Self> {
+        NonZeroU64::new(time.as_nanos()).map(Self)
+    }
+
+    /// The time of the payment.
+    #[inline]
+    pub fn get(self) -> ClusterTime {
+        ClusterTime::from_nanos(self.0.get())
+    }
+}
+
+/// One lease, which expires by the clock of `Time`.
 #[derive(Debug)]
-pub struct Lease<T> {
+pub struct Lease<T, Time> {
     /// The request.
     pub request: T,
     /// When it expires.
-    pub expiry_ns: u64,
+    pub expiry: Time,
     /// Whether it only waits for a cost, so that its expiry has nothing to free or to charge.
     pub is_record: bool,
-    /// The cluster time at which a record has paid its estimates.
-    pub paid_ns: Option<NonZeroU64>,
+    /// Set once it has paid its estimates.
+    pub paid_at: Option<PaidAt>,
 }
 
 /// Whether the expiry of a request's lease would free or charge anything.
@@ -58,26 +77,26 @@ pub fn expire(
     request: &mut Lifecycle,
     host: &impl Host,
     charging: &mut Charging<'_>,
-) -> Option<NonZeroU64> {
+) -> Option<PaidAt> {
     if !request.owes_estimate() {
         request.expire(host.slots());
         return None;
     }
     request.pay_estimates(host, charging);
-    NonZeroU64::new(charging.now_ns)
+    PaidAt::new(charging.now)
 }
 
-/// Ends the request of a lease by its caller's report. `paid_ns` is [`Lease::paid_ns`].
+/// Ends the request of a lease by its caller's report. `paid_at` is [`Lease::paid_at`].
 #[inline]
 pub fn release(
     request: &mut Lifecycle,
-    paid_ns: Option<NonZeroU64>,
+    paid_at: Option<PaidAt>,
     host: &impl Host,
     report: &Report,
     charging: &mut Charging<'_>,
 ) {
-    match paid_ns {
-        Some(paid_ns) => request.correct(host, report, paid_ns.get(), charging),
+    match paid_at {
+        Some(paid_at) => request.correct(host, report, paid_at.get(), charging),
         None => request.settle(host, report, charging),
     }
 }
@@ -106,7 +125,7 @@ pub fn charge_unmoved(
     request.finish(host, cost_if_moved, false, charging);
 }
 
-impl Lease<Lifecycle> {
+impl Lease<Lifecycle, ClusterTime> {
     /// Whether none of a lease's rules counts here, so that its costs would vanish. The member then
     /// refuses to take the lease over.
     pub fn is_foreign(transfer: &Transfer, host: &impl Host) -> bool {
@@ -119,50 +138,51 @@ impl Lease<Lifecycle> {
         !transfer.parts.is_empty() && !transfer.parts.iter().any(counts)
     }
 
-    /// Takes over another member's lease at this cluster time. Also returns the quota that it holds
+    /// Takes over another member's lease. Also returns the quota that it holds
     /// under exact rules, which must be registered with the members that own those keys.
-    pub fn adopt(transfer: &Transfer, host: &impl Host, now_ns: u64) -> (Self, Vec<Claim>) {
+    pub fn adopt(transfer: &Transfer, host: &impl Host, now: ClusterTime) -> (Self, Vec<Claim>) {
         let (mut request, mut claims) = Lifecycle::adopt(&transfer.parts, host);
+        let expiry = ClusterTime::from_nanos(transfer.expiry_ns);
         // It has expired on the way. Its grants were never registered, so no owner is told.
-        if transfer.is_paid || transfer.expiry_ns <= now_ns {
+        if transfer.is_paid || expiry <= now {
             request.expire(host.slots());
             request.endings().for_each(drop);
             claims.clear();
         }
-        let paid_ns = if transfer.is_paid {
-            NonZeroU64::new(transfer.expiry_ns)
+        let paid_at = if transfer.is_paid {
+            PaidAt::new(expiry)
         } else {
             None
         };
         // An expiry of 0 marks a record. Release 0.5 charged those nothing, and up to a day of
         // their estimates must not fall into the present window.
-        let has_expired = transfer.is_paid || transfer.expiry_ns == 0;
+        let has_expired = transfer.is_paid || expiry == ClusterTime::ZERO;
         let lease = Lease {
             is_record: has_expired || !awaits_expiry(&request),
-            paid_ns,
+            paid_at,
             request,
-            expiry_ns: transfer.expiry_ns.max(now_ns),
+            expiry: expiry.max(now),
         };
         (lease, claims)
     }
 }
 
-/// Leases and records. Times are those of one clock.
+/// Leases and records.
 #[derive(Debug)]
-pub struct LeaseBook<T> {
+pub struct LeaseBook<T, Time> {
     /// By the lease's number.
-    all: BTreeMap<u64, Lease<T>>,
+    all: BTreeMap<u64, Lease<T, Time>>,
     /// The leases that have not expired, as (expiry, number).
-    open: BTreeSet<(u64, u64)>,
+    open: BTreeSet<(Time, u64)>,
     /// The records, in the same form.
-    records: BTreeSet<(u64, u64)>,
+    records: BTreeSet<(Time, u64)>,
     /// The most leases that have not expired. `has_room` refuses further ones.
     open_max: usize,
     /// The most records that `expire` keeps.
     records_max: usize,
 }
 
-impl<T> LeaseBook<T> {
+impl<T, Time: Copy + Ord + Sub<Output = u64>> LeaseBook<T, Time> {
     /// A book of this size. The oldest records make room for new ones.
     pub fn new(open_max: usize, records_max: usize) -> Self {
         LeaseBook {
@@ -180,28 +200,28 @@ impl<T> LeaseBook<T> {
     }
 
     /// Adds a lease that it [has room](LeaseBook::has_room) for.
-    pub fn insert(&mut self, lease: u64, entry: Lease<T>) {
+    pub fn insert(&mut self, lease: u64, entry: Lease<T, Time>) {
         if entry.is_record {
-            self.records.insert((entry.expiry_ns, lease));
+            self.records.insert((entry.expiry, lease));
         } else {
-            self.open.insert((entry.expiry_ns, lease));
+            self.open.insert((entry.expiry, lease));
         }
         self.all.insert(lease, entry);
     }
 
     /// Takes a lease or its record out.
-    pub fn remove(&mut self, lease: u64) -> Option<Lease<T>> {
+    pub fn remove(&mut self, lease: u64) -> Option<Lease<T, Time>> {
         let entry = self.all.remove(&lease)?;
         if entry.is_record {
-            self.records.remove(&(entry.expiry_ns, lease));
+            self.records.remove(&(entry.expiry, lease));
         } else {
-            self.open.remove(&(entry.expiry_ns, lease));
+            self.open.remove(&(entry.expiry, lease));
         }
         Some(entry)
     }
 
     /// Takes everything out.
-    pub fn drain(&mut self) -> impl Iterator<Item = (u64, Lease<T>)> + use<T> {
+    pub fn drain(&mut self) -> impl Iterator<Item = (u64, Lease<T, Time>)> + use<T, Time> {
         self.open.clear();
         self.records.clear();
         std::mem::take(&mut self.all).into_iter()
@@ -211,11 +231,11 @@ impl<T> LeaseBook<T> {
     /// many. If `expire` returns the lease, that still takes a cost, and stays as a record.
     pub fn expire(
         &mut self,
-        now_ns: u64,
-        mut expire: impl FnMut(u64, Lease<T>) -> Option<Lease<T>>,
+        now: Time,
+        mut expire: impl FnMut(u64, Lease<T, Time>) -> Option<Lease<T, Time>>,
     ) {
-        while let Some(&(expiry_ns, lease)) = self.open.first() {
-            if expiry_ns > now_ns {
+        while let Some(&(expiry, lease)) = self.open.first() {
+            if expiry > now {
                 break;
             }
             let Some(entry) = self.remove(lease) else {
@@ -226,10 +246,9 @@ impl<T> LeaseBook<T> {
                 self.insert(lease, record);
             }
         }
-        while let Some(&(expiry_ns, lease)) = self.records.first() {
-            if self.records.len() <= self.records_max
-                && now_ns.saturating_sub(expiry_ns) < RECORD_NS
-            {
+        while let Some(&(expiry, lease)) = self.records.first() {
+            let is_recent = now < expiry || now - expiry < RECORD_NS;
+            if self.records.len() <= self.records_max && is_recent {
                 break;
             }
             self.remove(lease);
@@ -248,22 +267,23 @@ mod tests {
 
     #[test]
     fn records_outlast_their_expiry_until_they_are_old_or_too_many() {
+        let at = ClusterTime::from_nanos;
         let mut book = LeaseBook::new(4, 2);
         for lease in 1..=4 {
             let entry = Lease {
                 request: lease != 4,
-                expiry_ns: lease,
+                expiry: at(lease),
                 is_record: false,
-                paid_ns: None,
+                paid_at: None,
             };
             book.insert(lease, entry);
         }
         assert!(!book.has_room(5));
-        book.expire(4, |_, entry| entry.request.then_some(entry));
+        book.expire(at(4), |_, entry| entry.request.then_some(entry));
         assert!(book.is_idle() && book.has_room(5) && !book.has_room(3));
         assert!(book.remove(1).is_none(), "the oldest made room");
         assert!(book.remove(4).is_none(), "it takes no cost");
-        book.expire(2 + RECORD_NS, |_, _| unreachable!());
+        book.expire(at(2) + RECORD_NS, |_, _| unreachable!());
         assert!(book.remove(2).is_none());
         assert!(book.remove(3).is_some_and(|lease| lease.is_record));
         assert!(book.remove(3).is_none(), "a lease ends once");

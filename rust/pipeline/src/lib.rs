@@ -57,6 +57,23 @@ use prices::PricedBy;
 pub use reference::{InOrder, ReferenceMode, ReferenceRule};
 pub use select::{Cost, Matched, Selector};
 
+/// Where a rule's counters are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Location {
+    /// The counter table. Only nginx can have several.
+    pub zone: u16,
+    /// The rule's index in that table.
+    pub index: RuleIdx,
+}
+
+impl Location {
+    /// The location of a rule in an adapter that has one table.
+    #[inline(always)]
+    pub const fn in_first_zone(index: RuleIdx) -> Self {
+        Location { zone: 0, index }
+    }
+}
+
 /// The active configuration.
 pub trait Rules {
     /// The rules.
@@ -68,11 +85,10 @@ pub trait Rules {
     fn generation(&self, rule: RuleIdx) -> u32;
     /// What an operator set a flag to; `None` for its default.
     fn flag(&self, flag: FlagIdx) -> Option<Share>;
-    /// A rule's zone, and its index in that zone's table. A zone is one counter table; nginx can
-    /// have several.
+    /// Where a rule's counters are.
     #[inline]
-    fn locate(&self, rule: RuleIdx) -> (u16, RuleIdx) {
-        (0, rule)
+    fn locate(&self, rule: RuleIdx) -> Location {
+        Location::in_first_zone(rule)
     }
     /// Reports that the attribute which a rule's `limit_from` names holds no valid limit, so that
     /// the tier's or the rule's limit applies. It also reports a limit that the rule can only
@@ -180,13 +196,13 @@ pub struct Check {
 }
 
 impl Check {
-    /// A check without overdraft. The location is that of [`Rules::locate`].
+    /// A check without overdraft.
     #[inline]
-    pub fn new(applies: Applies, (zone, index): (u16, RuleIdx), mode: Mode, cost: Cost) -> Self {
+    pub fn new(applies: Applies, location: Location, mode: Mode, cost: Cost) -> Self {
         Check {
             rule: applies.rule,
-            zone,
-            index,
+            zone: location.zone,
+            index: location.index,
             key: applies.key,
             hits: cost.hits,
             mode,

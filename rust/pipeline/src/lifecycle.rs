@@ -30,7 +30,7 @@ mod waiting;
 use gabion_admit::exact::{Claim, Ending, Hold, Ruling};
 use gabion_rule::in_flight::Part;
 use gabion_rule::own_limits::rows::is_kin;
-use gabion_rule::{Counted, Holds, RuleIdx};
+use gabion_rule::{ClusterTime, Counted, Holds, RuleIdx};
 use gabion_table::in_flight::{Slot, Slots};
 use smallvec::SmallVec;
 
@@ -83,9 +83,9 @@ impl Terms {
 
     /// The claims of a batch. A check with 0 hits and no estimate only reads, so it takes no grant
     /// that would outlast the decision.
-    fn claims(self, batch: &mut Batch, host: &impl Host, now_ns: u64) -> Vec<Claim> {
+    fn claims(self, batch: &mut Batch, host: &impl Host, now: ClusterTime) -> Vec<Claim> {
         let names = &|check: &Check| host.exact_name(check);
-        let mut claims = batch.claims(names, self.hold(), host, now_ns);
+        let mut claims = batch.claims(names, self.hold(), host, now);
         if self.estimate == Estimate::Hits {
             claims.retain(|claim| !claim.hold.outlasts_decision() || is_charged(batch, claim));
         }
@@ -135,17 +135,17 @@ pub struct Decided {
     is_denied: bool,
     /// Whether envoyproxy/ratelimit's quota mode has denied it, which leaves its hits charged.
     is_denied_by_quotas: bool,
-    now_ns: u64,
+    now: ClusterTime,
 }
 
 impl Decided {
-    /// The outcome of a decision at `now_ns`.
+    /// The outcome of a decision at `now`.
     #[inline]
-    pub fn of(summary: &Summary<'_>, now_ns: u64) -> Self {
+    pub fn of(summary: &Summary<'_>, now: ClusterTime) -> Self {
         Decided {
             is_denied: summary.denied,
             is_denied_by_quotas: summary.denied_by_quotas,
-            now_ns,
+            now,
         }
     }
 
@@ -189,27 +189,27 @@ pub struct Lifecycle {
 }
 
 impl Lifecycle {
-    /// Prepares a batch for its decision at `now_ns`, or returns the claims to wait for.
+    /// Prepares a batch for its decision at `now`, or returns the claims to wait for.
     #[must_use]
     pub fn begin(
         &mut self,
         batch: &mut Batch,
         host: &impl Host,
         terms: Terms,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Vec<Claim>> {
         self.end = terms.end;
         batch.takes_slots = true;
         terms.estimate.apply(batch);
         if self.wait.is_some() || queue::has_any(batch, host) {
-            return self.begin_queued(batch, host, terms, now_ns);
+            return self.begin_queued(batch, host, terms, now);
         }
         // The rulings have arrived, or there is nobody to ask, so the decision can follow.
         if self.is_resumed() || !terms.can_ask {
-            self.claims.apply(batch, host, now_ns);
+            self.claims.apply(batch, host, now);
             return None;
         }
-        self.ask(batch, host, terms, now_ns)
+        self.ask(batch, host, terms, now)
     }
 
     /// Makes the claims of a batch without a queue. `None` if it needs none, and can be decided
@@ -219,9 +219,9 @@ impl Lifecycle {
         batch: &mut Batch,
         host: &impl Host,
         terms: Terms,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Vec<Claim>> {
-        let claims = terms.claims(batch, host, now_ns);
+        let claims = terms.claims(batch, host, now);
         self.claims = Claims::new(&claims);
         (!claims.is_empty()).then_some(claims)
     }
@@ -264,7 +264,7 @@ impl Lifecycle {
             Hold::Response if !summary.denied => None,
             // The response may be reported to any member, so the driver keeps the grant.
             Hold::Report if !summary.denied => Some(Ending::Running),
-            _ => Some(ending(claim.counter, names, &summary, decided.now_ns)),
+            _ => Some(ending(claim.counter, names, &summary, decided.now)),
         });
         if summary.denied {
             return self.abandon(host.slots());
@@ -338,7 +338,7 @@ impl Lifecycle {
 
     /// Whether it has a slot or a grant.
     #[inline]
-    pub fn holds_any(&self) -> bool {
+    pub(crate) fn holds_any(&self) -> bool {
         !self.slots.is_empty() || self.claims.is_open()
     }
 

@@ -2,11 +2,11 @@
 //! A network's ban or exemption applies under every rule. spec: ban-12, ban-17
 
 use gabion_rule::manual::Kind;
-use gabion_rule::{Holds, Mode};
+use gabion_rule::{ClusterTime, Holds, Mode};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::{Mem, Table};
 
-use super::bans::{BanState, MS_NS};
+use super::bans::BanState;
 use super::own_limit::Standing;
 use super::{Batch, Check, Store};
 use crate::clients::Client;
@@ -31,11 +31,11 @@ fn any_may_be_manual(keys: &DeniedKeys, checks: &[Check]) -> bool {
 impl Batch {
     /// Applies manual bans and exemptions early, for steps that come before the decision. The
     /// decision otherwise does this itself.
-    pub(crate) fn follow_manual(&mut self, store: &impl Store, now_ns: u64) {
+    pub(crate) fn follow_manual(&mut self, store: &impl Store, now: ClusterTime) {
         let mut client = LazyClient::default();
         for check in &mut self.checks {
             if let Some(table) = store.counters(check.zone) {
-                check.follow_manual(store, table, &mut client, now_ns);
+                check.follow_manual(store, table, &mut client, now);
             }
         }
     }
@@ -65,7 +65,7 @@ impl Check {
     /// The request's client, if a ban of its network has denied this check. `None` if only its key
     /// is banned.
     #[inline]
-    pub fn banned_client(&self, store: &impl Store, now_ns: u64) -> Option<Client> {
+    pub fn banned_client(&self, store: &impl Store, now: ClusterTime) -> Option<Client> {
         if !self.is_banned_by_hand() {
             return None;
         }
@@ -73,7 +73,7 @@ impl Check {
         if !keys.has_clients() {
             return None;
         }
-        let client = self.client(store, keys, &mut LazyClient::default(), now_ns / MS_NS);
+        let client = self.client(store, keys, &mut LazyClient::default(), now.as_millis());
         client.filter(|client| client.hold.kind == Kind::Ban)
     }
 
@@ -114,12 +114,12 @@ impl Check {
         store: &impl Store,
         table: &Table<impl Mem>,
         client: &mut LazyClient,
-        now_ns: u64,
+        now: ClusterTime,
     ) {
         let Some(keys) = table.denied_keys() else {
             return;
         };
-        let Some(kind) = self.manual_kind(store, keys, client, now_ns / MS_NS) else {
+        let Some(kind) = self.manual_kind(store, keys, client, now.as_millis()) else {
             return;
         };
         if self.refund || self.mode == Mode::Disabled {

@@ -11,7 +11,7 @@ use gabion_admit::exact::Hold;
 use gabion_admit::limits::SECOND_NS;
 use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_rule::own_limits::rows::Tally;
-use gabion_rule::{Holds, Key, Mode};
+use gabion_rule::{ClusterTime, Holds, Key, Mode};
 use gabion_table::in_flight::{InUse, Refusal, Slot, Want};
 use gabion_table::{Charge, FailOpen, Mem, Overdraft, Table};
 use smallvec::SmallVec;
@@ -229,7 +229,7 @@ impl<'s, M: Mem> Offsets<'s, M> {
         store: &'s impl Store<Mem = M>,
         position: usize,
         check: &'s Check,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Self> {
         let table = store.counters(check.zone)?;
         if !check.mode.counts() {
@@ -240,7 +240,7 @@ impl<'s, M: Mem> Offsets<'s, M> {
         if !check.is_metered(store) && !check.is_large() {
             return None;
         }
-        let tally = check.tally(table, now_ns);
+        let tally = check.tally(table, now);
         let needs_slots = check.meter.holds != Holds::Nothing;
         let slots = if needs_slots { store.slots() } else { None };
         let mut in_use = slots.map_or_else(InUse::default, |all| all.read(check.slot_id(store)));
@@ -270,13 +270,13 @@ impl<'s, M: Mem> Offsets<'s, M> {
     }
 
     /// Reads the refunds and remainders of the key.
-    fn read(&mut self, now_ns: u64) {
+    fn read(&mut self, now: ClusterTime) {
         let index = self.check.index;
         let row = self.row();
-        self.refunded = self.table.refunded(index, row, now_ns);
-        let beside = self.check.hits_beside(self.tally, self.table, now_ns);
-        let charged_rest = self.table.remainder(index, row, now_ns);
-        let refunded_rest = self.table.remainder(index, row.refunds(), now_ns);
+        self.refunded = self.table.refunded(index, row, now);
+        let beside = self.check.hits_beside(self.tally, self.table, now);
+        let charged_rest = self.table.remainder(index, row, now);
+        let refunded_rest = self.table.remainder(index, row.refunds(), now);
         self.rest = i128::from(beside) + i128::from(charged_rest) - i128::from(refunded_rest);
         self.has_other_rows = beside > 0;
     }
@@ -289,14 +289,14 @@ impl<'s, M: Mem> Offsets<'s, M> {
 
     /// Gives back the check's hits, as far as they were charged. Unless `is_real`, it only finds
     /// out whether the refund would fall short. spec: bud-5
-    fn refund(&mut self, is_real: bool, now_ns: u64) {
+    fn refund(&mut self, is_real: bool, now: ClusterTime) {
         let table = self.table;
-        self.read(now_ns);
-        let charged = self.charged(table.read(self.check.index, self.row(), now_ns).used);
+        self.read(now);
+        let charged = self.charged(table.read(self.check.index, self.row(), now).used);
         let hits = self.check.hits.min(charged);
         self.is_short = hits < self.check.hits;
         if is_real && hits > 0 {
-            let is_whole = self.check.give_back(table, hits, self.limit, now_ns);
+            let is_whole = self.check.give_back(table, hits, self.limit, now);
             self.is_short |= !is_whole;
         }
     }
@@ -381,14 +381,14 @@ impl<'s, M: Mem> Offsets<'s, M> {
     }
 
     /// Charges the hits that make no whole unit, if the others were charged.
-    fn charge_rest(&mut self, denied: bool, now_ns: u64) {
+    fn charge_rest(&mut self, denied: bool, now: ClusterTime) {
         let check = self.check;
         let hits = narrow(check.hits % self.unit);
         if check.charge().hits > 0 && (!denied || check.overdraft.is_some()) {
             let Check { index, key, .. } = *check;
             let lost = match self.tally {
-                Tally::Coarse => self.table.add_coarse_remainder(index, key, hits, now_ns),
-                _ => self.table.add_remainder(index, key, hits, now_ns),
+                Tally::Coarse => self.table.add_coarse_remainder(index, key, hits, now),
+                _ => self.table.add_remainder(index, key, hits, now),
             };
             self.rest += i128::from(hits);
             self.fail_open = self.fail_open.or(lost);
@@ -397,7 +397,7 @@ impl<'s, M: Mem> Offsets<'s, M> {
 
     /// Converts the table's result back to hits under the check's real limit. `is_admitted` means
     /// that this is a real decision which has admitted the request, so its own slot counts as used.
-    fn restore(&self, charge: &mut Charge, sight: Sight, is_admitted: bool, now_ns: u64) {
+    fn restore(&self, charge: &mut Charge, sight: Sight, is_admitted: bool, now: ClusterTime) {
         let check = self.check;
         let found = charge.verdict;
         let charged = self.charged(found.reading.used);
@@ -418,7 +418,7 @@ impl<'s, M: Mem> Offsets<'s, M> {
         // An empty row has no reset time, but the key can have hits in its other rows.
         if reading.reset_ns == 0 && (self.has_other_rows || self.tally == Tally::Coarse) {
             let plan = self.table.plan(check.index);
-            reading.reset_ns = plan.map_or(0, |plan| plan.epoch_rest_ns(now_ns));
+            reading.reset_ns = plan.map_or(0, |plan| plan.epoch_rest_ns(now));
         }
         let is_over = if check.refund {
             self.is_short
@@ -437,7 +437,7 @@ impl<'s, M: Mem> Offsets<'s, M> {
         } else {
             // An overdraft's cost is already recorded, so its client only waits until one hit fits.
             let hits = if check.overdraft.is_some() { 1 } else { needed };
-            let wait_ns = self.wait_ns(hits, now_ns);
+            let wait_ns = self.wait_ns(hits, now);
             Verdict::denied(reading, wait_ns.unwrap_or(found.retry_after_ns))
         };
         let fail_open = charge.fail_open.or(self.fail_open);
@@ -451,15 +451,15 @@ impl<'s, M: Mem> Offsets<'s, M> {
 
     /// The time until `hits` fit, allowing for the key's other rows or its refunds. `None` if it
     /// has neither, so that the table's own wait is right.
-    fn wait_ns(&self, hits: u64, now_ns: u64) -> Option<u64> {
+    fn wait_ns(&self, hits: u64, now: ClusterTime) -> Option<u64> {
         let table = self.table;
         let Check { index, key, .. } = *self.check;
         if self.has_other_rows {
-            table.joint_wait_ns(index, key, hits, self.limit, now_ns)
+            table.joint_wait_ns(index, key, hits, self.limit, now)
         } else if self.refunded > 0 {
             let units = narrow(hits.div_ceil(self.unit));
             let limit = narrow(self.limit / self.unit);
-            table.net_wait_ns(index, self.row(), units, limit, now_ns)
+            table.net_wait_ns(index, self.row(), units, limit, now)
         } else {
             None
         }
@@ -467,11 +467,11 @@ impl<'s, M: Mem> Offsets<'s, M> {
 
     /// Lets peers know that a row other than the key's ordinary one is about to be charged. Members
     /// read such rows only for the rules that are known to have them.
-    fn open_row(&self, now_ns: u64) {
+    fn open_row(&self, now: ClusterTime) {
         if self.tally != Tally::Ordinary && self.check.charge().hits > 0 {
             let limit = narrow(self.limit.div_ceil(self.unit));
             let table = self.table;
-            table.open_row(self.check.index, self.row(), limit, now_ns);
+            table.open_row(self.check.index, self.row(), limit, now);
         }
     }
 }
@@ -493,12 +493,12 @@ pub(super) fn run<S: Store>(
     checks: &[Check],
     charges: &mut [Charge],
     action: Action<'_>,
-    now_ns: u64,
+    now: ClusterTime,
 ) -> bool {
     let offsets_of = |is_refund: bool| {
         let all = checks.iter().enumerate();
         all.filter(move |(_, check)| check.refund == is_refund)
-            .filter_map(|(position, check)| Offsets::of(store, position, check, now_ns))
+            .filter_map(|(position, check)| Offsets::of(store, position, check, now))
     };
     let mut all: SmallVec<[Offsets<'_, S::Mem>; 8]> = offsets_of(true).collect();
     let (sight, is_real) = match action {
@@ -509,25 +509,25 @@ pub(super) fn run<S: Store>(
         // A refund that also meets a rate is meant for that rate, so a concurrency rule skips it.
         let is_for_rate = |check: &Check| check.refund && check.meter.holds != Holds::Slot;
         if is_for_rate(offsets.check) || !checks.iter().any(is_for_rate) {
-            offsets.refund(is_real, now_ns);
+            offsets.refund(is_real, now);
         }
     }
     // Only now, since a rule's first refund gives its other checks an offset.
     all.extend(offsets_of(false));
     for offsets in &mut all {
         if is_real {
-            offsets.open_row(now_ns);
+            offsets.open_row(now);
         }
-        offsets.read(now_ns);
+        offsets.read(now);
         charges[offsets.position] = offsets.charge(sight);
     }
     let denied = match action {
-        Action::Preview(_) => peek(store, checks, charges, now_ns),
+        Action::Preview(_) => peek(store, checks, charges, now),
         Action::Decide { mut refused, slots } => {
             let mut taken = SmallVec::<[Slot; 8]>::new();
             // Slots are taken before the charge, for the reason given above.
             if !refused && slots.is_some() && checks.iter().any(Check::holds) {
-                refused = peek(store, checks, charges, now_ns);
+                refused = peek(store, checks, charges, now);
                 if !refused {
                     for offsets in &mut all {
                         let reading = charges[offsets.position].verdict.reading;
@@ -536,7 +536,7 @@ pub(super) fn run<S: Store>(
                     }
                 }
             }
-            let denied = in_two_passes(store, checks, charges, refused, now_ns);
+            let denied = in_two_passes(store, checks, charges, refused, now);
             match (slots, store.slots()) {
                 (Some(slots), _) if !denied => slots.extend(taken),
                 (_, Some(table)) => {
@@ -552,9 +552,9 @@ pub(super) fn run<S: Store>(
     for offsets in &mut all {
         let charge = &mut charges[offsets.position];
         if is_real && offsets.unit > 1 {
-            offsets.charge_rest(denied, now_ns);
+            offsets.charge_rest(denied, now);
         }
-        offsets.restore(charge, sight, is_real && !denied, now_ns);
+        offsets.restore(charge, sight, is_real && !denied, now);
     }
     denied
 }

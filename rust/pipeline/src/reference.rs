@@ -1,7 +1,7 @@
 //! Decides quotas and limit overrides as envoyproxy/ratelimit (the "reference") does.
 
 use gabion_rule::reference::Entry;
-use gabion_rule::{Mode, OverrideUnit, RuleIdx, RuleTable};
+use gabion_rule::{ClusterTime, Mode, OverrideUnit, RuleIdx, RuleTable};
 
 use super::{Batch, Check, Finding, Store, Summary};
 use crate::stats::Said;
@@ -205,16 +205,17 @@ impl Batch {
     #[inline(always)]
     pub fn decide_in(
         &mut self,
-        (mode, descriptors): (Option<&ReferenceMode>, usize),
+        mode: Option<&ReferenceMode>,
+        descriptors: usize,
         store: &impl Store,
-        now_ns: u64,
+        now: ClusterTime,
         mut record: impl FnMut(Finding<'_>, bool),
     ) -> Summary<'_> {
         if let Some(mode) = mode {
             mode.relax_overrides(&mut self.checks);
         }
         // The findings are recorded further down, once the quotas have been judged.
-        let mut summary = self.decide(store, now_ns, |_, _| {});
+        let mut summary = self.decide(store, now, |_, _| {});
         let withheld = summary.denied;
         if let Some(mode) = mode {
             mode.enforce_quotas(&mut summary, descriptors);
@@ -236,15 +237,16 @@ impl Batch {
     /// As [`Batch::preview`], with the verdict of [`Batch::decide_in`].
     pub fn preview_in(
         &mut self,
-        (mode, descriptors): (Option<&ReferenceMode>, usize),
+        mode: Option<&ReferenceMode>,
+        descriptors: usize,
         store: &impl Store,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Summary<'_> {
         let Some(mode) = mode else {
-            return self.preview(store, now_ns);
+            return self.preview(store, now);
         };
         mode.relax_overrides(&mut self.checks);
-        let mut summary = self.preview(store, now_ns);
+        let mut summary = self.preview(store, now);
         mode.enforce_quotas(&mut summary, descriptors);
         summary
     }

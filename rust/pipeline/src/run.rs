@@ -10,15 +10,14 @@ use std::hint::cold_path;
 
 use gabion_admit::headers::Shown;
 use gabion_rule::billed::may_be_billed;
-use gabion_rule::{Applies, Counted, Dropped, Mode, RuleIdx, RuleTable};
+use gabion_rule::{Applies, ClusterTime, Counted, Dropped, Mode, RuleIdx, RuleTable};
 use gabion_table::limits::CHARGES_MAX;
 use gabion_table::{Charge, Mem, Table};
 
-use crate::bans::MS_NS;
 pub use crate::charge::Charged;
 use crate::finding::count_outcome;
 use crate::stats::{Counter, is_near};
-use crate::{Batch, Check, Cost, Finding, Rules, Selector, Store, Summary, waits};
+use crate::{Batch, Check, Cost, Finding, Location, Rules, Selector, Store, Summary, waits};
 
 /// How far [`Batch::run`] has taken a request.
 #[derive(Debug)]
@@ -40,7 +39,7 @@ pub struct Sole {
     /// Its index.
     pub rule: RuleIdx,
     /// See [`Rules::locate`].
-    pub location: (u16, RuleIdx),
+    pub location: Location,
     /// Replaces the rule's own limit.
     limit: Option<u32>,
 }
@@ -50,7 +49,7 @@ impl Sole {
     pub fn of(
         table: &RuleTable,
         rule: RuleIdx,
-        location: (u16, RuleIdx),
+        location: Location,
         limit: Option<u32>,
     ) -> Option<Sole> {
         // Under a rule that may be billed, selection also records the key's customer.
@@ -68,7 +67,7 @@ impl Sole {
 impl Batch {
     /// Selects a request's rules as [`Batch::select`] does, and decides them if they only count.
     ///
-    /// `now_ns` gives the time in a zone. It is called only if the counters are read. If the
+    /// `now` gives the time in a zone. It is called only if the counters are read. If the
     /// request is admitted, `count` gets each finding and that time.
     #[inline(always)]
     pub fn run<R: Rules, F: FnMut(usize, RuleIdx, Dropped)>(
@@ -77,8 +76,8 @@ impl Batch {
         store: &impl Store,
         skipped: F,
         select: impl FnOnce(&mut Selector<'_, R, F>),
-        now_ns: impl FnOnce(u16) -> u64,
-        count: impl FnMut(Finding<'_>, u64),
+        now: impl FnOnce(u16) -> ClusterTime,
+        count: impl FnMut(Finding<'_>, ClusterTime),
     ) -> Progress<Summary<'_>> {
         let is_rare = self.select(
             rules,
@@ -118,11 +117,11 @@ impl Batch {
             }
             self.charges.push(charge);
         }
-        let now_ns = now_ns(zone);
-        if has_exceptions(table) && is_exception(store, table, checks, now_ns) {
+        let now = now(zone);
+        if has_exceptions(table) && is_exception(store, table, checks, now) {
             return Progress::Selected;
         }
-        admit(table, checks, &mut self.charges, now_ns, count)
+        admit(table, checks, &mut self.charges, now, count)
     }
 
     /// The check of a sole rule for a value. `generation` is the rule's reset generation, which is
@@ -154,22 +153,24 @@ impl Batch {
     #[inline(always)]
     pub fn run_sole<S: Store>(
         &mut self,
-        (store, table): (&S, &Table<S::Mem>),
-        (check, is_rare): (Check, bool),
-        now_ns: impl FnOnce() -> u64,
-        count: impl FnMut(Finding<'_>, u64),
+        store: &S,
+        table: &Table<S::Mem>,
+        check: Check,
+        is_rare: bool,
+        now: impl FnOnce() -> ClusterTime,
+        count: impl FnMut(Finding<'_>, ClusterTime),
     ) -> Progress<Shown> {
         let charge = plain_charge(&check, check.zone, table);
         let (Some(charge), false) = (charge, is_rare) else {
             self.hold(check);
             return Progress::Selected;
         };
-        let now_ns = now_ns();
-        if has_exceptions(table) && is_exception(store, table, self.hold(check), now_ns) {
+        let now = now();
+        if has_exceptions(table) && is_exception(store, table, self.hold(check), now) {
             return Progress::Selected;
         }
         let mut charges = [charge];
-        match admit(table, &[check], &mut charges, now_ns, count) {
+        match admit(table, &[check], &mut charges, now, count) {
             Progress::Admitted(_) => Progress::Admitted(shown_of(&charges[0])),
             Progress::Charged(charged) => {
                 self.hold(check);
@@ -198,19 +199,19 @@ fn admit<'b>(
     table: &Table<impl Mem>,
     checks: &'b [Check],
     charges: &'b mut [Charge],
-    now_ns: u64,
-    mut count: impl FnMut(Finding<'_>, u64),
+    now: ClusterTime,
+    mut count: impl FnMut(Finding<'_>, ClusterTime),
 ) -> Progress<Summary<'b>> {
-    let denied = table.denies(charges, now_ns);
+    let denied = table.denies(charges, now);
     if denied || charges.iter().any(|charge| charge.fail_open.is_some()) {
         cold_path();
         waits::extend_hopeless(checks, charges);
-        return Progress::Charged(Charged::in_one_call(denied, now_ns));
+        return Progress::Charged(Charged::in_one_call(denied, now));
     }
     let mut summary = Summary::new(false, checks, charges);
     let mut least_room = (u64::MAX, Reverse(0));
     for finding in summary.findings() {
-        count(finding, now_ns);
+        count(finding, now);
         // The response describes the rule with the least remaining, and then the latest reset. For
         // an admitted request, `Finding::tighter` comes down to this order.
         let reading = &finding.charge.verdict.reading;
@@ -256,7 +257,12 @@ fn has_exceptions(table: &Table<impl Mem>) -> bool {
 /// rare.
 #[cold]
 #[inline(never)]
-fn is_exception<S: Store>(store: &S, table: &Table<S::Mem>, checks: &[Check], now_ns: u64) -> bool {
+fn is_exception<S: Store>(
+    store: &S,
+    table: &Table<S::Mem>,
+    checks: &[Check],
+    now: ClusterTime,
+) -> bool {
     let mut rules = checks.iter().map(|check| check.index);
     if table.has_any_refunds() && rules.any(|rule| table.has_refunds(rule)) {
         return true;
@@ -267,7 +273,7 @@ fn is_exception<S: Store>(store: &S, table: &Table<S::Mem>, checks: &[Check], no
     if checks.iter().any(|check| keys.may_be_manual(check.key)) {
         return true;
     }
-    let now_ms = now_ns / MS_NS;
+    let now_ms = now.as_millis();
     // A forwarded address in a check's key can be banned or exempt too.
     let is_held = |check| store.client_in_key(check, keys, now_ms).is_some();
     keys.has_clients() && (store.client(keys, now_ms).is_some() || checks.iter().any(is_held))

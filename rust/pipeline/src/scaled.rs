@@ -8,6 +8,7 @@ mod plans;
 mod tests;
 
 use gabion_admit::{GcraPlan, Outcome, Reading};
+use gabion_rule::ClusterTime;
 use gabion_table::Charge;
 use smallvec::SmallVec;
 
@@ -88,16 +89,16 @@ pub(super) fn run<S: Store>(
     checks: &[Check],
     charges: &mut [Charge],
     action: Action<'_>,
-    now_ns: u64,
+    now: ClusterTime,
 ) -> bool {
     if checks.iter().all(|check| check.scale == 0) {
-        return metered::run(store, checks, charges, action, now_ns);
+        return metered::run(store, checks, charges, action, now);
     }
     let is_real = matches!(action, Action::Decide { .. });
     let mut in_parts = SmallVec::<[Check; 8]>::from_slice(checks);
     let mut scaled = SmallVec::<[(usize, Plans<'_, S::Mem>, Beside); 8]>::new();
     for (position, check) in checks.iter().enumerate() {
-        let Some(mut plans) = Plans::of(store, check, now_ns) else {
+        let Some(mut plans) = Plans::of(store, check, now) else {
             continue;
         };
         // A new plan's row is given the key's debt first. A preview writes nothing, so it gets that
@@ -113,7 +114,7 @@ pub(super) fn run<S: Store>(
         in_parts[position].key = plans.row();
         scaled.push((position, plans, beside));
     }
-    let denied = metered::run(store, &in_parts, charges, action, now_ns);
+    let denied = metered::run(store, &in_parts, charges, action, now);
     for (position, plans, beside) in &scaled {
         let check = &checks[*position];
         let charge = &mut charges[*position];

@@ -158,7 +158,7 @@ pub enum Counter {
     ChargedLate = 12,
     /// Skipped by `only_if`.
     OnlyIf,
-    /// Allowed with at least [`NEAR_LIMIT_PERCENT`] of the limit used.
+    /// Allowed with at least 80% of the limit used.
     NearLimit,
     /// Hits recorded.
     Hits,
@@ -312,9 +312,9 @@ impl RuleCounts {
 }
 
 /// The percentage of a limit from which an allowed request counts as near the limit.
-pub const NEAR_LIMIT_PERCENT: u64 = 80;
+const NEAR_LIMIT_PERCENT: u64 = 80;
 
-/// Whether `used` is at least [`NEAR_LIMIT_PERCENT`] of `limit`.
+/// Whether `used` is at least 80% of `limit`.
 #[inline]
 pub fn is_near(used: u64, limit: u32) -> bool {
     limit > 0 && used.saturating_mul(100) >= u64::from(limit) * NEAR_LIMIT_PERCENT

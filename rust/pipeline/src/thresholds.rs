@@ -5,7 +5,7 @@
 
 use gabion_admit::Plan;
 use gabion_rule::limits::CALENDAR_MONTH_NS;
-use gabion_rule::{Counted, Holds, Mode, Rule};
+use gabion_rule::{ClusterTime, Counted, Holds, Mode, Rule};
 
 use crate::bans::BanState;
 use crate::own_limit::Standing;
@@ -19,28 +19,28 @@ const MONTH_AND_A_DAY_NS: u64 = 32 * 86_400 * 1_000_000_000;
 /// that a fixed window of its length would cover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Period {
-    /// Its first nanosecond, in cluster time.
-    pub start_ns: u64,
+    /// Its first nanosecond.
+    pub start: ClusterTime,
     /// The first of the next period.
-    pub end_ns: u64,
+    pub end: ClusterTime,
 }
 
 impl Period {
-    /// The period around `now_ns`; `None` if the rule has no window.
-    pub fn of(rule: &Rule, now_ns: u64) -> Option<Period> {
+    /// The period around `now`; `None` if the rule has no window.
+    pub fn of(rule: &Rule, now: ClusterTime) -> Option<Period> {
         let window_ns = rule.algorithm.window_ns()?;
         // Only the plan's calendar is used, so its limit is arbitrary. `epoch_rest_ns` is the time
         // until the current fixed window ends.
         let plan = Plan::fixed_window(1, window_ns);
-        let end_ns = now_ns.saturating_add(plan.epoch_rest_ns(now_ns));
-        let start_ns = if window_ns == CALENDAR_MONTH_NS {
+        let end = now.saturating_add(plan.epoch_rest_ns(now));
+        let start = if window_ns == CALENDAR_MONTH_NS {
             // Months differ in length. This time is in the previous month, which ends at the start.
-            let earlier_ns = end_ns.saturating_sub(MONTH_AND_A_DAY_NS);
-            earlier_ns + plan.epoch_rest_ns(earlier_ns)
+            let earlier = end.saturating_sub(MONTH_AND_A_DAY_NS);
+            earlier + plan.epoch_rest_ns(earlier)
         } else {
-            end_ns.saturating_sub(window_ns)
+            end.saturating_sub(window_ns)
         };
-        Some(Period { start_ns, end_ns })
+        Some(Period { start, end })
     }
 }
 
@@ -92,7 +92,7 @@ impl Level {
         check: &Check,
         store: &impl Store,
         was_reset: bool,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Level> {
         // Preview a copy of the check that has no hits and ignores what requests in flight hold. A
         // preview charges nothing. The copy is a plain read: it records no hits on a denial
@@ -110,7 +110,7 @@ impl Level {
             meter,
             ..*check
         });
-        let found = batch.preview(store, now_ns).findings().next()?;
+        let found = batch.preview(store, now).findings().next()?;
         if found.check.standing != Standing::Counted {
             return None;
         }
@@ -146,6 +146,7 @@ mod tests {
     #[test]
     fn periods_follow_the_calendar_or_the_length_of_the_window() {
         // 2024-02-10T12:00:00Z, in a leap year.
+        let second = |seconds: u64| ClusterTime::from_nanos(seconds * 1_000_000_000);
         let now_s = 1_707_566_400;
         for (options, start_s, end_s) in [
             (
@@ -161,10 +162,10 @@ mod tests {
                 format!("{{name: a, domain: d, descriptors: [{{key: k}}], rate: {options}}}");
             let policy = parse_limits("test", &format!("limits: [{rule}]")).unwrap();
             let expected = Period {
-                start_ns: start_s * 1_000_000_000,
-                end_ns: end_s * 1_000_000_000,
+                start: second(start_s),
+                end: second(end_s),
             };
-            let found = Period::of(&policy.rules[0], now_s * 1_000_000_000);
+            let found = Period::of(&policy.rules[0], second(now_s));
             assert_eq!(found, Some(expected), "{options}");
         }
     }

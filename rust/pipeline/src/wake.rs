@@ -8,6 +8,7 @@
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use gabion_admit::Reading;
+use gabion_rule::Monotonic;
 
 /// The poll interval after activity.
 pub const POLL_MIN_NS: u64 = 1_000_000;
@@ -96,12 +97,12 @@ impl Allowance {
 #[derive(Debug, Default)]
 pub struct PollSchedule {
     /// When the next poll is due.
-    due_ns: u64,
+    due_at: Monotonic,
     /// When the last poll began.
-    polled_ns: u64,
+    polled_at: Monotonic,
     /// The last poll that had a reason to hurry. The interval is the time since then, so it
     /// doubles.
-    urgent_ns: u64,
+    urgent_at: Monotonic,
     /// The node's total of urgent send rounds, as last seen. In such a round the node sends counts
     /// that peers need at once, so a rise shows that some key is busy.
     rounds: u64,
@@ -114,86 +115,86 @@ pub struct PollSchedule {
 #[non_exhaustive]
 pub struct Sleep {
     /// The time of the next poll.
-    pub poll_ns: u64,
+    pub poll_at: Monotonic,
     /// That time, or the node's deadline if it comes first.
-    pub until_ns: u64,
+    pub until: Monotonic,
     /// Whether a spent [`Allowance`] ends the sleep. It does not if the poll is imminent.
     pub wakeable: bool,
 }
 
 impl PollSchedule {
     /// Whether a driver that is awake for any reason should poll.
-    pub fn is_due(&self, now_ns: u64) -> bool {
-        now_ns >= self.due_ns
+    pub fn is_due(&self, now: Monotonic) -> bool {
+        now >= self.due_at
     }
 
     /// Makes a poll due, because the allowance is spent.
     pub fn wake(&mut self) {
-        self.due_ns = 0;
+        self.due_at = Monotonic::ZERO;
     }
 
     /// Begins a poll and renews the allowance. Call it before the table is read, so that hits which
     /// the poll misses are taken from the new allowance. Without an adapter that reports hits,
     /// nothing would wake the driver, so every poll then counts as urgent.
-    pub fn start_poll(&mut self, allowance: &Allowance, peers: usize, now_ns: u64) {
-        self.polled_ns = now_ns;
+    pub fn start_poll(&mut self, allowance: &Allowance, peers: usize, now: Monotonic) {
+        self.polled_at = now;
         self.woken = allowance.renew(peers);
         if self.woken || !allowance.attached.load(Ordering::Relaxed) {
-            self.urgent_ns = now_ns;
+            self.urgent_at = now;
         }
     }
 
     /// Call afterwards, with the pause that the pump proposes.
     pub fn end_poll(&mut self, pause_ns: u64) {
-        self.due_ns = self.polled_ns.saturating_add(pause_ns.min(POLL_MAX_NS));
+        self.due_at = self.polled_at.saturating_add(pause_ns.min(POLL_MAX_NS));
     }
 
     /// As [`PollSchedule::end_poll`], for a member whose polls only feed its state file. A pause of
     /// 0 still says that the pump has more to do.
     pub fn end_unhurried_poll(&mut self, pause_ns: u64) {
         let pause_ns = if pause_ns == 0 { 0 } else { POLL_UNHURRIED_NS };
-        self.due_ns = self.polled_ns.saturating_add(pause_ns);
+        self.due_at = self.polled_at.saturating_add(pause_ns);
     }
 
     /// Plans a sleep. `scrub_passes` is the pump's total of complete passes over the table,
-    /// `rounds` the node's total of urgent send rounds, and `deadline_ns` its next timer.
+    /// `rounds` the node's total of urgent send rounds, and `deadline` its next timer.
     pub fn sleep(
         &mut self,
-        now_ns: u64,
+        now: Monotonic,
         scrub_passes: u64,
         rounds: u64,
-        deadline_ns: Option<u64>,
+        deadline: Option<Monotonic>,
     ) -> Sleep {
-        let poll_ns = match scrub_passes {
-            0 => self.due_ns, // the first pass over the table runs at full speed
-            _ => self.next_poll_ns(rounds),
+        let poll_at = match scrub_passes {
+            0 => self.due_at, // the first pass over the table runs at full speed
+            _ => self.next_poll_at(rounds),
         };
-        // `due_ns` is only lowered. A driver that wakes early for another reason thus still polls
+        // `due_at` is only lowered. A driver that wakes early for another reason thus still polls
         // once the pump's own pause has passed.
-        self.due_ns = self.due_ns.min(poll_ns);
-        let soonest_ns = now_ns.saturating_add(POLL_MIN_NS);
+        self.due_at = self.due_at.min(poll_at);
+        let soonest = now.saturating_add(POLL_MIN_NS);
         Sleep {
-            poll_ns,
+            poll_at,
             // A deadline that is still past after a turn means that the node is waiting for the
             // socket. Sleep at least the minimum instead of spinning on it.
-            until_ns: deadline_ns.map_or(poll_ns, |at_ns| poll_ns.min(at_ns.max(soonest_ns))),
-            wakeable: poll_ns > soonest_ns,
+            until: deadline.map_or(poll_at, |timer| poll_at.min(timer.max(soonest))),
+            wakeable: poll_at > soonest,
         }
     }
 
     /// When to poll next. After a spent allowance that is within the shortest interval. Otherwise
     /// it is after the pump's pause or the doubled interval, whichever is longer.
-    fn next_poll_ns(&mut self, rounds: u64) -> u64 {
+    fn next_poll_at(&mut self, rounds: u64) -> Monotonic {
         if self.rounds != rounds {
             self.rounds = rounds;
-            self.urgent_ns = self.polled_ns;
+            self.urgent_at = self.polled_at;
         }
         // Waiting for as long as it has been calm doubles the interval: 1, 2, 4, 8 and then 10 ms.
-        let calm_ns = self.polled_ns.saturating_sub(self.urgent_ns);
+        let calm_ns = self.polled_at.nanos_since(self.urgent_at);
         if self.woken {
-            self.due_ns.min(self.polled_ns + POLL_MIN_NS)
+            self.due_at.min(self.polled_at + POLL_MIN_NS)
         } else {
-            self.due_ns.max(self.polled_ns + calm_ns.min(POLL_MAX_NS))
+            self.due_at.max(self.polled_at + calm_ns.min(POLL_MAX_NS))
         }
     }
 }
@@ -212,7 +213,8 @@ mod tests {
             (7, 0, 0, 1_000, &[]),
             (0, 1, 0, 1_000, &[]),
         ] {
-            let (allowance, mut weight) = (Allowance::default(), HitWeight::default());
+            let allowance = Allowance::default();
+            let mut weight = HitWeight::default();
             let reading = Reading {
                 remaining,
                 ..Reading::unused(limit)
@@ -230,24 +232,26 @@ mod tests {
         let allowance = Allowance::default();
         let mut schedule = PollSchedule::default();
         // A new allowance counts as spent until the first poll renews it.
-        schedule.start_poll(&allowance, 0, 0);
+        schedule.start_poll(&allowance, 0, Monotonic::ZERO);
         for (proposed_ns, expected_ns) in [(POLL_MIN_NS, 250_000_000), (0, 0)] {
-            schedule.start_poll(&allowance, 0, 0);
+            schedule.start_poll(&allowance, 0, Monotonic::ZERO);
             schedule.end_unhurried_poll(proposed_ns);
-            assert_eq!(schedule.sleep(0, 1, 0, None).poll_ns, expected_ns);
+            let sleep = schedule.sleep(Monotonic::ZERO, 1, 0, None);
+            assert_eq!(sleep.poll_at, Monotonic::ZERO + expected_ns);
         }
     }
 
     #[test]
     fn polls_slow_down_only_while_an_adapter_reports_and_nothing_is_urgent() {
-        let (allowance, mut schedule) = (Allowance::default(), PollSchedule::default());
-        let mut now_ns = 0;
+        let allowance = Allowance::default();
+        let mut schedule = PollSchedule::default();
+        let mut now = Monotonic::ZERO;
         let mut pauses_ms = |rounds| {
             [(); 6].map(|()| {
-                schedule.start_poll(&allowance, 7, now_ns);
+                schedule.start_poll(&allowance, 7, now);
                 schedule.end_poll(POLL_MIN_NS);
-                let sleep = schedule.sleep(now_ns, 1, rounds, None);
-                let pause_ns = sleep.poll_ns - std::mem::replace(&mut now_ns, sleep.poll_ns);
+                let sleep = schedule.sleep(now, 1, rounds, None);
+                let pause_ns = sleep.poll_at - std::mem::replace(&mut now, sleep.poll_at);
                 assert_eq!(sleep.wakeable, pause_ns > POLL_MIN_NS);
                 pause_ns / 1_000_000
             })

@@ -22,13 +22,14 @@ const KEY_MAX: Key = Key {
 /// Entries are ordered by epoch within a rule, so expiry takes from the front.
 // defines: pmp-9
 #[derive(Debug)]
-pub(crate) struct Bases {
-    map: BTreeMap<(RuleIdx, u64, Key), u32>,
+pub(crate) struct Bases<E = u64> {
+    /// `E` is an epoch, or the start of a token bucket's interval.
+    map: BTreeMap<(RuleIdx, E, Key), u32>,
     /// The most entries.
     max: usize,
 }
 
-impl Bases {
+impl<E: Copy + Default + Ord> Bases<E> {
     pub(crate) fn new(max: usize) -> Self {
         Bases {
             map: BTreeMap::new(),
@@ -58,7 +59,7 @@ impl Bases {
     }
 
     /// The base of (rule, epoch, key), 0 when there is none.
-    pub(crate) fn get(&self, rule: RuleIdx, epoch: u64, key: Key) -> u32 {
+    pub(crate) fn get(&self, rule: RuleIdx, epoch: E, key: Key) -> u32 {
         if self.map.is_empty() {
             return 0;
         }
@@ -66,7 +67,7 @@ impl Bases {
     }
 
     /// Sets a base; false when the map is full and holds none for it.
-    pub(crate) fn set(&mut self, rule: RuleIdx, epoch: u64, key: Key, base: u32) -> bool {
+    pub(crate) fn set(&mut self, rule: RuleIdx, epoch: E, key: Key, base: u32) -> bool {
         let full = self.map.len() >= self.max;
         match self.map.entry((rule, epoch, key)) {
             Entry::Occupied(mut held) => {
@@ -83,7 +84,7 @@ impl Bases {
 
     /// Calls [`Bases::expire`] for each rule that has a base. `oldest` gives the first epoch that a
     /// rule keeps, and `budget` applies to each rule.
-    pub(crate) fn expire_all(&mut self, oldest: impl Fn(RuleIdx) -> u64, budget: usize) {
+    pub(crate) fn expire_all(&mut self, oldest: impl Fn(RuleIdx) -> E, budget: usize) {
         let mut from = Some(0);
         while let Some(rule) = from.and_then(|from| self.next_rule(from)) {
             from = rule.checked_add(1);
@@ -93,13 +94,13 @@ impl Bases {
 
     /// The first rule from `from` on that has a base.
     fn next_rule(&self, from: RuleIdx) -> Option<RuleIdx> {
-        let (&(rule, ..), _) = self.map.range((from, 0, KEY_MIN)..).next()?;
+        let (&(rule, ..), _) = self.map.range((from, E::default(), KEY_MIN)..).next()?;
         Some(rule)
     }
 
     /// Drops at most `budget` bases of `rule` whose epoch is before `oldest`.
-    pub(crate) fn expire(&mut self, rule: RuleIdx, oldest: u64, budget: usize) {
-        let low = (rule, 0, KEY_MIN);
+    pub(crate) fn expire(&mut self, rule: RuleIdx, oldest: E, budget: usize) {
+        let low = (rule, E::default(), KEY_MIN);
         let high = (rule, oldest, KEY_MIN);
         for _ in 0..budget {
             let Some((&dead, _)) = self.map.range(low..high).next() else {

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_admit::GcraPlan;
 use gabion_node::{Interval, Node, Now, Record, Renumbering};
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, RuleIdx};
 use gabion_table::{DirtyRow, SubSpec};
 
 use crate::bases::Bases;
@@ -56,7 +56,7 @@ impl Bucket {
         }
         // `series` is only a pattern. `series.at(time)` gives the actual interval around a time.
         let series = Interval {
-            start_ns: 0,
+            start: ClusterTime::ZERO,
             width_ns: plan.in_intervals().epoch_ns(),
             rate: rate_code(&plan),
         };
@@ -77,17 +77,17 @@ impl Bucket {
         let plan = &self.plan;
         // The *depth* is the burst in ticks. A request can bring a lower burst than the rule's, and
         // the plan's `epoch_ns` is then the refill time of the smallest such burst.
-        let least_depth = plan.depth_ticks().min(plan.ticks(plan.epoch_ns()));
+        let least_depth = plan.depth_ticks().min(plan.ticks_in(plan.epoch_ns()));
         (least_depth / 100).max((1 << plan.tick_shift()) / 8)
     }
 
-    /// Prepares a replay at `now_ns`. `refill` says which rate applied at each earlier time.
-    fn replay<'p>(&'p self, refill: &'p Refill, now_ns: u64) -> Replay<'p> {
+    /// Prepares a replay at `now`. `refill` says which rate applied at each earlier time.
+    fn replay<'p>(&'p self, refill: &'p Refill, now: ClusterTime) -> Replay<'p> {
         Replay {
             plan: &self.plan,
             series: self.series,
             refill,
-            now_ns,
+            now,
         }
     }
 }
@@ -160,9 +160,9 @@ pub(crate) struct Buckets {
     /// The token buckets that members share.
     rules: BTreeMap<RuleIdx, Bucket>,
     /// Local hits of a key's earlier rows, by the start of their interval.
-    bases: Bases,
-    /// Keys to replay again at a cluster time. Keys that do not fit are left to the scrub.
-    timers: BTreeSet<(u64, RuleIdx, Key)>,
+    bases: Bases<ClusterTime>,
+    /// Keys to replay again, each at its time. Keys that do not fit are left to the scrub.
+    timers: BTreeSet<(ClusterTime, RuleIdx, Key)>,
     /// The most entries in `timers`, and also in `waiting`.
     timers_max: usize,
     /// Keys without a row that wait for their whole history; at most `timers_max`.
@@ -219,9 +219,9 @@ impl Buckets {
         self.rates.start(now);
     }
 
-    /// The cluster time of the pump's first turn.
-    pub(crate) fn start_ns(&self, now: Now) -> u64 {
-        self.rates.start_ns(now)
+    /// The time of the pump's first turn.
+    pub(crate) fn started_at(&self, now: Now) -> ClusterTime {
+        self.rates.started_at(now)
     }
 
     /// Drops all bases, when the member continues under a new incarnation. Its earlier hits then
@@ -232,7 +232,7 @@ impl Buckets {
 
     /// Drops what a key has carried over a change of rate, after a reset or a clock step.
     pub(crate) fn forget_carried(&mut self, rule: RuleIdx, key: Key) {
-        self.carried.remove((rule, key));
+        self.carried.remove(rule, key);
     }
 
     pub(crate) fn set_phase(&mut self, phase: Phase) {
@@ -314,7 +314,7 @@ impl Buckets {
         claimed: bool,
     ) -> bool {
         let DirtyRow { rule, key, .. } = *row;
-        let now_ns = m.now.cluster_ns;
+        let now = m.now.cluster;
         let Some(&Bucket { series, .. }) = self.rules.get(&rule) else {
             return false;
         };
@@ -326,34 +326,34 @@ impl Buckets {
         let mut rebased = false;
         let refunded_debt = self.refunded_debt(m, rule, key);
         let mut new_hits = 0;
-        for (first_ns, hits) in row.intervals() {
-            let interval = series.at(first_ns);
-            if interval.after_ns(Interval::LIVE) <= now_ns {
+        for (first_at, hits) in row.intervals() {
+            let interval = series.at(first_at);
+            if interval.after(Interval::LIVE) <= now {
                 continue;
             }
             let own = m.node.own_hits(rule, key, interval);
-            let (known, known_first_ns) = own.unwrap_or((0, first_ns));
-            let mut base = self.bases.get(rule, interval.start_ns, key);
+            let (known, known_first_at) = own.unwrap_or((0, first_at));
+            let mut base = self.bases.get(rule, interval.start, key);
             // The base is the announced hits that this row lacks. A new row lacks all of them.
             let least = if claimed {
                 known
             } else {
                 known.saturating_sub(hits)
             };
-            if least > base && self.bases.set(rule, interval.start_ns, key, least) {
+            if least > base && self.bases.set(rule, interval.start, key, least) {
                 base = least;
                 rebased = true;
             }
             // The node may have evicted its record of when the base's hits came. They are then
             // dated at the start of the interval, which can forgive debt but invents none.
-            let first_ns = if base > 0 && known == 0 {
-                interval.start_ns
+            let first_at = if base > 0 && known == 0 {
+                interval.start
             } else {
-                first_ns.min(known_first_ns)
+                first_at.min(known_first_at)
             };
             let hits = base.saturating_add(hits);
             new_hits += u64::from(hits.saturating_sub(known));
-            let record = Record::Hits { hits, first_ns };
+            let record = Record::Hits { hits, first_at };
             raised |= m.node.record(rule, key, interval, record, m.now);
             if raised && m.table.has_refunds(rule) {
                 m.node.hurry_refund(rule, key, interval.epoch());
@@ -362,7 +362,7 @@ impl Buckets {
         if raised && let Some(before) = refunded_debt {
             self.add_to_refunded_debt(m, rule, key, before, new_hits);
         }
-        self.rebase_current(m, row, series.at(now_ns));
+        self.rebase_current(m, row, series.at(now));
         if rebased && m.table.has_refunds(rule) {
             // Before the base was set, a replay may have mistaken this row's new refunds for ones
             // that were announced already, so the key is replayed again.
@@ -379,11 +379,9 @@ impl Buckets {
         row: &DirtyRow,
         current: Interval,
     ) {
-        let has_hits = row
-            .intervals()
-            .any(|(at_ns, _)| current.at(at_ns) == current);
+        let has_hits = row.intervals().any(|(at, _)| current.at(at) == current);
         if !has_hits && let Some((known, _)) = m.node.own_hits(row.rule, row.key, current) {
-            self.bases.set(row.rule, current.start_ns, row.key, known);
+            self.bases.set(row.rule, current.start, row.key, known);
         }
     }
 
@@ -397,18 +395,15 @@ impl Buckets {
         key: Key,
         rows: &[DirtyRow],
     ) -> Option<(u64, u32)> {
-        let interval = self.rules.get(&rule)?.series.at(m.now.cluster_ns);
+        let interval = self.rules.get(&rule)?.series.at(m.now.cluster);
         let holds_own = rows
             .iter()
             .flat_map(DirtyRow::intervals)
-            .any(|(at_ns, _)| interval.at(at_ns) == interval);
+            .any(|(at, _)| interval.at(at) == interval);
         if !holds_own && let Some((known, _)) = m.node.own_hits(rule, key, interval) {
-            self.bases.set(rule, interval.start_ns, key, known);
+            self.bases.set(rule, interval.start, key, known);
         }
-        Some((
-            interval.epoch(),
-            self.bases.get(rule, interval.start_ns, key),
-        ))
+        Some((interval.epoch(), self.bases.get(rule, interval.start, key)))
     }
 
     /// Restores an earlier pump's base, if its interval has this pump's width and rate.
@@ -416,9 +411,9 @@ impl Buckets {
         let is_ours = self
             .rules
             .get(&rule)
-            .is_some_and(|bucket| bucket.series.at(interval.start_ns) == interval);
-        if is_ours && count > self.bases.get(rule, interval.start_ns, key) {
-            self.bases.set(rule, interval.start_ns, key, count);
+            .is_some_and(|bucket| bucket.series.at(interval.start) == interval);
+        if is_ours && count > self.bases.get(rule, interval.start, key) {
+            self.bases.set(rule, interval.start, key, count);
         }
     }
 
@@ -435,9 +430,9 @@ impl Buckets {
             return false;
         };
         let rows = rows.iter().filter(|row| row.is_bucket());
-        rows.flat_map(DirtyRow::intervals).any(|(at_ns, _)| {
-            let interval = bucket.series.at(at_ns);
-            let mut excess = self.announced(m, rule, key, at_ns);
+        rows.flat_map(DirtyRow::intervals).any(|(at, _)| {
+            let interval = bucket.series.at(at);
+            let mut excess = self.announced(m, rule, key, at);
             m.node
                 .each_record(rule, key, &mut |other, record| match record {
                     Record::Hits { hits, .. } if other == interval => {
@@ -445,7 +440,7 @@ impl Buckets {
                     }
                     _ => {}
                 });
-            excess > 0 && interval.after_ns(Interval::LIVE) > m.now.cluster_ns
+            excess > 0 && interval.after(Interval::LIVE) > m.now.cluster
         })
     }
 
@@ -485,9 +480,9 @@ impl Buckets {
             return;
         };
         let ticks = self.debt(m, &bucket, rule, key).ticks;
-        let announced = |key, at_ns| self.announced(m, rule, key, at_ns);
+        let announced = |key, at| self.announced(m, rule, key, at);
         m.table
-            .lower_level(rule, key, ticks, &announced, m.now.cluster_ns);
+            .lower_level(rule, key, ticks, &announced, m.now.cluster);
         self.raised.insert(key);
         self.replay(m, rule, key, false);
     }
@@ -512,16 +507,22 @@ impl Buckets {
         self.replay_key(m, rule, key, own_row, may_lower);
     }
 
-    /// How many of the hits that a key's row holds for the interval at `at_ns` are announced. The
+    /// How many of the hits that a key's row holds for the interval at `at` are announced. The
     /// table needs this to keep the others when it changes the row's debt. All hits of an expired
     /// interval count as announced.
-    fn announced<T: ?Sized>(&self, m: &Member<'_, T>, rule: RuleIdx, key: Key, at_ns: u64) -> u32 {
-        let interval = self.rules[&rule].series.at(at_ns);
-        if interval.after_ns(Interval::LIVE) <= m.now.cluster_ns {
+    fn announced<T: ?Sized>(
+        &self,
+        m: &Member<'_, T>,
+        rule: RuleIdx,
+        key: Key,
+        at: ClusterTime,
+    ) -> u32 {
+        let interval = self.rules[&rule].series.at(at);
+        if interval.after(Interval::LIVE) <= m.now.cluster {
             return u32::MAX;
         }
         let (known, _) = m.node.own_hits(rule, key, interval).unwrap_or_default();
-        known.saturating_sub(self.bases.get(rule, interval.start_ns, key))
+        known.saturating_sub(self.bases.get(rule, interval.start, key))
     }
 
     /// Replays a key whose history a peer has changed. A key without a row waits until this member
@@ -611,26 +612,26 @@ impl Buckets {
         self.is_rescan_due(node) || self.has_waiting_keys() && !self.catch_up.holds_keys(node)
     }
 
-    /// Sets a timer to replay a key again at this cluster time.
-    pub(crate) fn wake(&mut self, at_ns: u64, rule: RuleIdx, key: Key) {
+    /// Sets a timer to replay a key again at this time.
+    pub(crate) fn wake(&mut self, at: ClusterTime, rule: RuleIdx, key: Key) {
         if self.timers.len() < self.timers_max {
-            self.timers.insert((at_ns, rule, key));
+            self.timers.insert((at, rule, key));
         }
     }
 
-    /// The cluster time at which a key is next replayed. It is 0 while keys wait for the member to
-    /// catch up, since any turn may release those.
-    pub(crate) fn next_timer_ns(&self) -> u64 {
+    /// When a key is next replayed. It is `ZERO` while keys wait for the member to catch up, since
+    /// any turn may release those.
+    pub(crate) fn next_timer(&self) -> ClusterTime {
         if self.has_waiting_keys() {
-            return 0;
+            return ClusterTime::ZERO;
         }
-        self.timers.first().map_or(u64::MAX, |(at_ns, ..)| *at_ns)
+        self.timers.first().map_or(ClusterTime::MAX, |(at, ..)| *at)
     }
 
     /// Replays at most `budget` waiting keys and as many whose timers are due. Drops expired bases.
     pub(crate) fn turn<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>, budget: usize) {
-        let now_ns = m.now.cluster_ns;
-        self.carried.expire(now_ns);
+        let now = m.now.cluster;
+        self.carried.expire(now);
         if !self.catch_up.holds_keys(m.node) {
             for _ in 0..budget {
                 let Some((rule, key)) = self.waiting.pop_first() else {
@@ -640,10 +641,10 @@ impl Buckets {
             }
         }
         for _ in 0..budget {
-            let Some(&(at_ns, rule, key)) = self.timers.first() else {
+            let Some(&(at, rule, key)) = self.timers.first() else {
                 break;
             };
-            if at_ns > now_ns {
+            if at > now {
                 break;
             }
             self.timers.pop_first();
@@ -651,14 +652,17 @@ impl Buckets {
         }
         // A row holds the hits of two intervals, so bases of intervals that began more than three
         // interval widths ago are dropped.
-        let oldest = |rule| now_ns.saturating_sub(3 * self.rules[&rule].series.width_ns);
+        let oldest = |rule| now.saturating_sub(3 * self.rules[&rule].series.width_ns);
         self.bases.expire_all(oldest, budget);
     }
 }
 
+/// The length of this many intervals of `series`.
+fn length_ns(series: Interval, intervals: u32) -> u64 {
+    series.width_ns.saturating_mul(intervals.into())
+}
+
 /// Merging a debt of 0 changes nothing and claims no row, so it serves as a read.
 fn has_row<T: Counters + ?Sized>(m: &Member<'_, T>, rule: RuleIdx, key: Key) -> bool {
-    m.table
-        .merge_level(rule, key, 0, m.now.cluster_ns)
-        .is_some()
+    m.table.merge_level(rule, key, 0, m.now.cluster).is_some()
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use gabion_admit::Verdict;
 use gabion_admit::period::Priority;
-use gabion_rule::{CounterIdentity, Key, RuleIdx};
+use gabion_rule::{ClusterTime, CounterIdentity, Key, RuleIdx};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::{Announced, DirtyRow, Forget, Level, Loss, Mem, Publish, Renewal, Table};
 
@@ -31,10 +31,10 @@ pub trait Counters {
     }
 
     /// Calls `f` with rows that changed; at most `budget`. Returns how many rows.
-    fn drain_dirty(&self, budget: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) -> usize;
+    fn drain_dirty(&self, budget: usize, now: ClusterTime, f: &mut dyn FnMut(DirtyRow)) -> usize;
 
     /// Visits `rows` rows from `cursor`, which is advanced and wraps.
-    fn scrub(&self, cursor: &mut u64, rows: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow));
+    fn scrub(&self, cursor: &mut u64, rows: usize, now: ClusterTime, f: &mut dyn FnMut(DirtyRow));
 
     /// Stores the total of all other members, and of this member's earlier runs, if the key has a
     /// row.
@@ -44,7 +44,7 @@ pub trait Counters {
         key: Key,
         epoch: u64,
         total: u64,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Publish;
 
     /// As `publish_remote`, but claims a row for a key that has none, even if that evicts another
@@ -55,7 +55,7 @@ pub trait Counters {
         key: Key,
         epoch: u64,
         total: u64,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Publish;
 
     /// As `publish_remote`, but claims a row if there is spare capacity, so that no key is evicted.
@@ -65,9 +65,9 @@ pub trait Counters {
         key: Key,
         epoch: u64,
         total: u64,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Publish {
-        self.publish_remote(rule, key, epoch, total, now_ns)
+        self.publish_remote(rule, key, epoch, total, now)
     }
 
     /// Raises the debt of a token bucket to what a replay of all members' hits has given, and
@@ -77,7 +77,7 @@ pub trait Counters {
         _rule: RuleIdx,
         _key: Key,
         _debt_ticks: u64,
-        _now_ns: u64,
+        _now: ClusterTime,
     ) -> Option<Level> {
         None
     }
@@ -93,7 +93,7 @@ pub trait Counters {
         &self,
         _rule: RuleIdx,
         _key: Key,
-        _now_ns: u64,
+        _now: ClusterTime,
         _f: &mut dyn FnMut(DirtyRow),
     ) -> Option<u64> {
         None
@@ -107,7 +107,7 @@ pub trait Counters {
         _key: Key,
         _hits: u32,
         _limit: u32,
-        _now_ns: u64,
+        _now: ClusterTime,
     ) -> Option<Verdict> {
         None
     }
@@ -132,7 +132,7 @@ pub trait Counters {
 
     /// Lowers the debt of a token bucket: [`Table::lower_level`]. `Announced` says how many of a
     /// row's local hits the node has. `ticks` does not include the others, so the table adds them.
-    fn lower_level(&self, _: RuleIdx, _: Key, _ticks: u64, _: Announced<'_>, _now_ns: u64) {}
+    fn lower_level(&self, _: RuleIdx, _: Key, _ticks: u64, _: Announced<'_>, _now: ClusterTime) {}
 
     /// As `merge_level`, but less the local refunds that the node does not have yet, which raising
     /// the debt would otherwise undo: [`Table::merge_net_level`].
@@ -142,14 +142,14 @@ pub trait Counters {
         key: Key,
         ticks: u64,
         _announced: Announced<'_>,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Level> {
-        self.merge_level(rule, key, ticks, now_ns)
+        self.merge_level(rule, key, ticks, now)
     }
 
     /// Records that a rule lacks counts of an epoch, so that a usage export can say that it is
     /// incomplete: [`Table::note_loss`].
-    fn note_loss(&self, _rule: RuleIdx, _loss: Loss, _epoch: u64, _now_ns: u64) {}
+    fn note_loss(&self, _rule: RuleIdx, _loss: Loss, _epoch: u64, _now: ClusterTime) {}
 
     /// Lists those records: [`Table::each_loss`].
     fn each_loss(&self, _f: &mut dyn FnMut(RuleIdx, Loss, u64)) {}
@@ -185,7 +185,7 @@ pub trait Counters {
         &self,
         _lines: Range<usize>,
         _by_ns: u64,
-        _now_ns: u64,
+        _now: ClusterTime,
         _f: &mut dyn FnMut(RuleIdx, Key),
     ) {
     }
@@ -198,15 +198,15 @@ pub trait Counters {
     /// Records a change of incarnation.
     fn set_renewal(&self, _renewal: Renewal) {}
 
-    /// Records that this member has been running since `now_ns` at the latest.
-    fn mark_started(&self, _now_ns: u64) {}
+    /// Records that this member has been running since `now` at the latest.
+    fn mark_started(&self, _now: ClusterTime) {}
 
     /// Records the number of live members, which requests cannot ask the node for.
     fn set_members(&self, members: u64);
 
-    /// Marks the hits before `now_ns` as unknown, for example after a clock step. A rule with
+    /// Marks the hits before `now` as unknown, for example after a clock step. A rule with
     /// `pace: strict` then waits for a new window.
-    fn forget_before(&self, now_ns: u64);
+    fn forget_before(&self, now: ClusterTime);
 }
 
 /// Implements the methods that concern one rule. `$route` gives its table and its index there. For
@@ -220,20 +220,26 @@ macro_rules! delegate_by_rule {
             $route(self, rule).map_or(0, |(table, rule)| Table::capacity(table, rule))
         }
 
-        fn merge_level(&self, rule: RuleIdx, key: Key, debt: u64, now_ns: u64) -> Option<Level> {
+        fn merge_level(
+            &self,
+            rule: RuleIdx,
+            key: Key,
+            debt: u64,
+            now: ClusterTime,
+        ) -> Option<Level> {
             let (table, rule) = $route(self, rule)?;
-            Table::merge_level(table, rule, key, debt, now_ns)
+            Table::merge_level(table, rule, key, debt, now)
         }
 
         fn export_key(
             &self,
             rule: RuleIdx,
             key: Key,
-            now_ns: u64,
+            now: ClusterTime,
             f: &mut dyn FnMut(DirtyRow),
         ) -> Option<u64> {
             let (table, within) = $route(self, rule)?;
-            Table::export_key(table, within, key, now_ns, &mut |row| f(DirtyRow { rule, ..row }))
+            Table::export_key(table, within, key, now, &mut |row| f(DirtyRow { rule, ..row }))
         }
 
         fn peek(
@@ -242,10 +248,10 @@ macro_rules! delegate_by_rule {
             key: Key,
             hits: u32,
             limit: u32,
-            now_ns: u64,
+            now: ClusterTime,
         ) -> Option<Verdict> {
             let (table, rule) = $route(self, rule)?;
-            Table::net_verdict(table, rule, key, hits, limit, now_ns)
+            Table::net_verdict(table, rule, key, hits, limit, now)
         }
 
         fn prefetch_rows(&self, rule: RuleIdx, keys: &[Key]) {
@@ -260,9 +266,9 @@ macro_rules! delegate_by_rule {
             }
         }
 
-        fn note_loss(&self, rule: RuleIdx, loss: Loss, epoch: u64, now_ns: u64) {
+        fn note_loss(&self, rule: RuleIdx, loss: Loss, epoch: u64, now: ClusterTime) {
             if let Some((table, rule)) = $route(self, rule) {
-                Table::note_loss(table, rule, loss, epoch, now_ns);
+                Table::note_loss(table, rule, loss, epoch, now);
             }
         }
 
@@ -275,9 +281,16 @@ macro_rules! delegate_by_rule {
             Table::plan(table, rule).map(Priority::of)
         }
 
-        fn lower_level(&self, rule: RuleIdx, key: Key, ticks: u64, known: Announced<'_>, now: u64) {
+        fn lower_level(
+            &self,
+            rule: RuleIdx,
+            key: Key,
+            ticks: u64,
+            announced: Announced<'_>,
+            now: ClusterTime,
+        ) {
             if let Some((table, rule)) = $route(self, rule) {
-                Table::lower_level(table, rule, key, ticks, known, now);
+                Table::lower_level(table, rule, key, ticks, announced, now);
             }
         }
 
@@ -287,10 +300,10 @@ macro_rules! delegate_by_rule {
             key: Key,
             ticks: u64,
             announced: Announced<'_>,
-            now_ns: u64,
+            now: ClusterTime,
         ) -> Option<Level> {
             let (table, rule) = $route(self, rule)?;
-            Table::merge_net_level(table, rule, key, ticks, announced, now_ns)
+            Table::merge_net_level(table, rule, key, ticks, announced, now)
         }
 
         fn clear_key(&self, rule: RuleIdx, key: Key) -> bool {
@@ -301,9 +314,16 @@ macro_rules! delegate_by_rule {
         }
     };
     ($route:expr => $($name:ident)*) => {$(
-        fn $name(&self, rule: RuleIdx, key: Key, epoch: u64, total: u64, now_ns: u64) -> Publish {
+        fn $name(
+            &self,
+            rule: RuleIdx,
+            key: Key,
+            epoch: u64,
+            total: u64,
+            now: ClusterTime,
+        ) -> Publish {
             match $route(self, rule) {
-                Some((table, rule)) => Table::$name(table, rule, key, epoch, total, now_ns),
+                Some((table, rule)) => Table::$name(table, rule, key, epoch, total, now),
                 None => Publish::Stale,
             }
         }
@@ -317,22 +337,22 @@ impl<M: Mem> Counters for Table<M> {
         (0, self.line_count())
     }
 
-    fn drain_dirty(&self, budget: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) -> usize {
-        Table::drain_dirty(self, budget, now_ns, f)
+    fn drain_dirty(&self, budget: usize, now: ClusterTime, f: &mut dyn FnMut(DirtyRow)) -> usize {
+        Table::drain_dirty(self, budget, now, f)
     }
 
-    fn scrub(&self, cursor: &mut u64, rows: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
-        Table::scrub(self, cursor, rows, now_ns, f);
+    fn scrub(&self, cursor: &mut u64, rows: usize, now: ClusterTime, f: &mut dyn FnMut(DirtyRow)) {
+        Table::scrub(self, cursor, rows, now, f);
     }
 
     fn rewind(
         &self,
         lines: Range<usize>,
         by_ns: u64,
-        now_ns: u64,
+        now: ClusterTime,
         f: &mut dyn FnMut(RuleIdx, Key),
     ) {
-        Table::rewind(self, lines, by_ns, now_ns, f);
+        Table::rewind(self, lines, by_ns, now, f);
     }
 
     fn denied_keys(&self) -> Option<&Arc<DeniedKeys>> {
@@ -363,16 +383,16 @@ impl<M: Mem> Counters for Table<M> {
         Table::set_renewal(self, renewal);
     }
 
-    fn mark_started(&self, now_ns: u64) {
-        Table::mark_started(self, now_ns);
+    fn mark_started(&self, now: ClusterTime) {
+        Table::mark_started(self, now);
     }
 
     fn set_members(&self, members: u64) {
         Table::set_members(self, members);
     }
 
-    fn forget_before(&self, now_ns: u64) {
-        Table::forget_before(self, now_ns);
+    fn forget_before(&self, now: ClusterTime) {
+        Table::forget_before(self, now);
     }
 }
 

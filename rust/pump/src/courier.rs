@@ -15,6 +15,7 @@ mod releases;
 use std::collections::{BTreeMap, VecDeque};
 
 use gabion_node::{Arrival, Node, Peer};
+use gabion_rule::Monotonic;
 use gabion_rule::in_flight::{Report, Transfer};
 use gabion_wire::{Answer, LeaseRole, Parcel, Release};
 
@@ -68,7 +69,7 @@ struct Round<'r> {
     lessor: &'r mut dyn Lessor,
     /// Listed on first use.
     peers: Option<Vec<Peer>>,
-    now_ns: u64,
+    now: Monotonic,
 }
 
 impl Round<'_> {
@@ -87,7 +88,7 @@ impl Round<'_> {
     }
 }
 
-/// Sends and answers parcels. Times are monotonic.
+/// Sends and answers parcels.
 #[derive(Debug, Default)]
 pub(crate) struct Courier {
     /// The releases that this member has yet to deliver.
@@ -104,11 +105,11 @@ pub(crate) struct Courier {
     left: Memory<()>,
     /// When each other peer was last up, in the past `EXPECTED_NS`. A silent peer that is still
     /// here may come back, so releases and the hand-over wait for it.
-    seen: BTreeMap<u64, u64>,
+    seen: BTreeMap<u64, Monotonic>,
     /// When `seen` is next updated.
-    roll_call_ns: u64,
+    roll_call_at: Monotonic,
     /// Until when this member must not stop, because it has just accepted a lease.
-    stays_until_ns: u64,
+    stays_until: Monotonic,
 }
 
 impl Courier {
@@ -128,19 +129,19 @@ impl Courier {
     }
 
     /// Answers the peers, and sends what is due.
-    pub(crate) fn turn(&mut self, node: &mut Node, lessor: &mut dyn Lessor, now_ns: u64) {
+    pub(crate) fn turn(&mut self, node: &mut Node, lessor: &mut dyn Lessor, now: Monotonic) {
         node.open_for_parcels(LeaseRole::Lessor);
         let round = &mut Round {
             node,
             lessor,
             peers: None,
-            now_ns,
+            now,
         };
-        if now_ns >= self.roll_call_ns {
-            self.roll_call_ns = now_ns + ROLL_CALL_NS;
-            self.seen.retain(|_, up_ns| now_ns < *up_ns + EXPECTED_NS);
+        if now >= self.roll_call_at {
+            self.roll_call_at = now + ROLL_CALL_NS;
+            self.seen.retain(|_, up_at| now < *up_at + EXPECTED_NS);
             for peer in round.peers() {
-                self.seen.insert(peer.member, now_ns);
+                self.seen.insert(peer.member, now);
             }
         }
         while let Some(arrival) = round.node.next_arrival() {
@@ -189,7 +190,7 @@ impl Courier {
         if let Parcel::Answer(..) = parcel
             && let Some(handover) = &mut self.handover
         {
-            handover.heirs.on_answer(from, round.now_ns);
+            handover.heirs.on_answer(from, round.now);
         }
         let (lease, answer) = match parcel {
             // These parcels serve other protocols, and are not about leases.
@@ -249,34 +250,34 @@ impl Courier {
         };
         self.offered.insert(offer, answer);
         if answer == Answer::Accepted {
-            self.stays_until_ns = round.now_ns + LINGER_NS;
+            self.stays_until = round.now + LINGER_NS;
         }
         answer
     }
 
-    /// Starts to hand over. What is left at `until_ns` is given up.
-    pub(crate) fn leave(&mut self, until_ns: u64) {
-        self.handover.get_or_insert_with(|| Handover::new(until_ns));
-        self.releases.hurry(until_ns);
+    /// Starts to hand over. What is left at `until` is given up.
+    pub(crate) fn leave(&mut self, until: Monotonic) {
+        self.handover.get_or_insert_with(|| Handover::new(until));
+        self.releases.hurry(until);
     }
 
     /// Whether the member can stop without losing a lease or a release. If it has just accepted a
     /// lease, it first stays for a while, in case its answer was lost and the offer is repeated.
-    pub(crate) fn is_done(&self, now_ns: u64) -> bool {
+    pub(crate) fn is_done(&self, now: Monotonic) -> bool {
         let Some(handover) = &self.handover else {
             return false;
         };
-        let has_lingered = now_ns >= self.stays_until_ns.min(handover.until_ns);
+        let has_lingered = now >= self.stays_until.min(handover.until);
         handover.is_done() && self.releases.is_idle() && has_lingered
     }
 
     /// When a turn is next due even if no parcel arrives.
-    pub(crate) fn deadline_ns(&self) -> Option<u64> {
-        let handover_ns = self.handover.as_ref().and_then(Handover::deadline_ns);
+    pub(crate) fn deadline(&self) -> Option<Monotonic> {
+        let of_handover = self.handover.as_ref().and_then(Handover::deadline);
         self.releases
-            .deadline_ns()
+            .deadline()
             .into_iter()
-            .chain(handover_ns)
+            .chain(of_handover)
             .min()
     }
 }

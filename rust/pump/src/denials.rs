@@ -8,10 +8,10 @@
 use std::collections::BTreeMap;
 
 use gabion_node::{Node, Now};
-use gabion_rule::Key;
 use gabion_rule::denied::{Dated, Denials, RECENT_MS, Scope};
 use gabion_rule::manual::Topic;
 use gabion_rule::secret::UNSENT;
+use gabion_rule::{Key, Monotonic};
 use gabion_table::denied::{DeniedKeys, Entry, Subject};
 use gabion_table::manual_of;
 use gabion_wire::{KeyReset, Tombstone};
@@ -41,7 +41,7 @@ struct Report {
     strikes: Dated,
 }
 
-/// The state of the exchange. Times in milliseconds are cluster time, and the others monotonic.
+/// The state of the exchange. Times in milliseconds are cluster time.
 #[derive(Debug, Default)]
 pub(crate) struct Exchange {
     is_started: bool,
@@ -53,9 +53,9 @@ pub(crate) struct Exchange {
     urgent_cursor: usize,
     changed_cursor: usize,
     /// When the next round is due.
-    round_ns: u64,
+    round_at: Monotonic,
     /// When ended reports and bans are next dropped.
-    expire_ns: u64,
+    expire_at: Monotonic,
     /// Each peer's latest report, by subject and by the peer's member id.
     reports: BTreeMap<(Subject, u64), Report>,
     /// The position in the node's register log up to which the counters have had their resets.
@@ -78,7 +78,7 @@ impl Exchange {
         await_resets: bool,
         now: Now,
     ) -> bool {
-        let now_ms = now.cluster_ns / 1_000_000;
+        let now_ms = now.cluster.as_millis();
         if !self.is_started {
             self.is_started = true;
             // The table can outlive a node, and a new node knows none of its keys.
@@ -99,10 +99,10 @@ impl Exchange {
             publish(entry, node, now_ms);
         }
         let peers = node.peer_count();
-        if now.mono_ns >= self.round_ns && peers > 0 {
+        if now.mono >= self.round_at && peers > 0 {
             // Every key goes to every peer, so a larger cluster gets smaller and rarer rounds. With
             // 8 peers that is 256 keys every 500 ms, and with 64 peers 64 keys every second.
-            self.round_ns = now.mono_ns + ROUND_NS * peers.div_ceil(PEERS_PER_ROUND) as u64;
+            self.round_at = now.mono + ROUND_NS * peers.div_ceil(PEERS_PER_ROUND) as u64;
             let most = KEYS_PER_ROUND / peers.min(PEERS_PER_ROUND);
             for entry in keys.take_changed(&mut self.changed_cursor, most) {
                 publish(entry, node, now_ms);
@@ -115,8 +115,8 @@ impl Exchange {
         if !await_resets {
             self.lift_mistaken(keys, node, now_ms);
         }
-        if now.mono_ns >= self.expire_ns {
-            self.expire_ns = now.mono_ns + EXPIRE_EVERY_NS;
+        if now.mono >= self.expire_at {
+            self.expire_at = now.mono + EXPIRE_EVERY_NS;
             self.reports.retain(|_, report| report.until_ms > now_ms);
             self.begun.retain(|_, ban| ban.until_ms() > now_ms);
         }
@@ -252,7 +252,7 @@ fn publish(Entry { mut own, ban, .. }: Entry, node: &mut Node, now_ms: u64) {
     if own.scope.is_shared() {
         // A word of 0 means that the key has had neither a ban nor a lifting.
         if ban.until_ms().max(ban.reset_ms() + RECENT_MS) > now_ms && ban.0 != 0 {
-            node.publish_ban((own.scope, own.key), ban);
+            node.publish_ban(own.scope, own.key, ban);
         }
         withhold_credential(&mut own.sealed);
         node.publish_denials(own, ban);

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gabion_admit::exact::{Claim, Counter, Ending, Lapse, Ruling, Timeout};
-use gabion_node::ownership::{Books, Event, ExactStatus, Ownership, Times};
+use gabion_node::ownership::{Books, ClaimId, Event, ExactStatus, Ownership, Times};
 use gabion_node::{Node, Now, Renumbering, Waiter};
-use gabion_rule::RuleIdx;
+use gabion_rule::{Monotonic, RuleIdx};
 use gabion_table::in_flight::{Slot, Slots as _};
 use gabion_wire::{Message, Release};
 
@@ -63,7 +63,7 @@ pub enum Command {
     CloseQueues(u64),
     /// Holds the claim with this ticket and index until its response is reported, and then frees
     /// the slot that counts the attempt.
-    Run((u64, usize), Claim, Slot),
+    Run(ClaimId, Claim, Slot),
     /// Under a new ticket, delivers a release. The ruling is [`Ruling::Unasked`] if some member had
     /// the lease.
     Release(u64, Release),
@@ -87,7 +87,7 @@ pub struct Grants {
     courier: Courier,
     /// The slot that counts each *attempt*, by ticket and index. An attempt is an admitted request
     /// that will be charged by its response, which has yet to be reported.
-    attempts: BTreeMap<(u64, usize), Slot>,
+    attempts: BTreeMap<ClaimId, Slot>,
     /// See [`Grants::take_lost_weight`].
     lost_weight: u64,
     /// Whether the channels are open under the present rules. Clearing it restarts the protocol.
@@ -97,11 +97,11 @@ pub struct Grants {
     /// Whether the member is stopping, and so must own no keys.
     is_leaving: bool,
     /// When to prompt peers next; `None` unless a message waits for counts.
-    prompt_ns: Option<u64>,
+    prompt_at: Option<Monotonic>,
     /// When the successor is next pinged.
-    ping_ns: u64,
-    /// The monotonic time of the last turn.
-    turned_ns: u64,
+    ping_at: Monotonic,
+    /// The time of the last turn.
+    turned_at: Monotonic,
 }
 
 impl Grants {
@@ -129,10 +129,10 @@ impl Grants {
         &mut self,
         node: &mut Node,
         lessor: Option<&mut dyn Lessor>,
-        mono_ns: u64,
+        now: Monotonic,
     ) -> Vec<(u64, Vec<Ruling>)> {
         match lessor {
-            Some(lessor) => self.courier.turn(node, lessor, mono_ns),
+            Some(lessor) => self.courier.turn(node, lessor, now),
             None if self.is_enabled() => self.courier.listen(node),
             None => {}
         }
@@ -140,14 +140,14 @@ impl Grants {
         Vec::from_iter(results.map(|(ticket, was_known)| settled(ticket, was_known)))
     }
 
-    /// Starts to hand the leases over. What is left at `until_ns` is given up.
-    pub fn hand_over_leases(&mut self, until_ns: u64) {
-        self.courier.leave(until_ns);
+    /// Starts to hand the leases over. What is left at `until` is given up.
+    pub fn hand_over_leases(&mut self, until: Monotonic) {
+        self.courier.leave(until);
     }
 
     /// Whether the hand-over of leases has ended.
-    pub fn has_handed_over_leases(&self, mono_ns: u64) -> bool {
-        self.courier.is_done(mono_ns)
+    pub fn has_handed_over_leases(&self, now: Monotonic) -> bool {
+        self.courier.is_done(now)
     }
 
     /// The weight of the slots that peers held when they fell silent, since the last call. Those
@@ -212,8 +212,8 @@ impl Grants {
         self.configure(node);
         self.is_ready = self.is_ready || has_peer_set && pump.phase() >= Phase::Warm;
         let times = Times {
-            mono_ns: now.mono_ns,
-            cluster_ns: now.cluster_ns,
+            mono: now.mono,
+            cluster: now.cluster,
             round_trip_ns: node.channel_round_trip_ns(),
             timeout: self.timeout,
         };
@@ -238,7 +238,7 @@ impl Grants {
         }
         let ownership = &mut self.ownership;
         if let Some(slots) = &mut self.slots {
-            let ids = slots.poll(books.m.node.peers_up() + 1, now.mono_ns);
+            let ids = slots.poll(books.m.node.peers_up() + 1, now.mono);
             ownership.publish(&ids, books);
         }
         let messages = ownership.advance(books, times);
@@ -247,18 +247,18 @@ impl Grants {
         if books.has_watched
             && let Some(slots) = &mut self.slots
         {
-            slots.note_activity(now.mono_ns);
+            slots.note_activity(now.mono);
         }
         // A key may be moving. Its next owner needs the debts and counts first.
         if messages.iter().any(|out| out.after_counts) {
             books.checkpoint_all();
             books.m.node.publish_undeferred();
-            self.prompt_ns = Some(now.mono_ns);
+            self.prompt_at = Some(now.mono);
         }
         let node = &mut *books.m.node;
         node.send_messages(messages.into_iter());
-        if now.mono_ns >= self.ping_ns {
-            self.ping_ns = now.mono_ns + PING_NS;
+        if now.mono >= self.ping_at {
+            self.ping_at = now.mono + PING_NS;
             node.ping_successor();
         }
         let rulings = ownership.take_rulings();
@@ -271,22 +271,22 @@ impl Grants {
     /// Makes the protocol restart after a stall, or if a peer has given up on this member. Others
     /// may have taken over its keys, so it must hear from all of them again. spec: exa-3
     fn detect_stall(&mut self, node: &mut Node, now: Now) {
-        let paused_ns = now.mono_ns.saturating_sub(self.turned_ns);
-        self.turned_ns = now.mono_ns;
+        let paused_ns = now.mono.nanos_since(self.turned_at);
+        self.turned_at = now.mono;
         // A stall does not matter to a member without live peers.
         self.is_started &= !node.was_given_up() && (paused_ns < STALL_NS || node.peers_up() == 0);
     }
 
     /// Sends the messages whose counts have arrived, and prompts the other peers when that is due.
     fn release_deferred(&mut self, node: &mut Node, now: Now) {
-        if let Some(prompt_ns) = self.prompt_ns {
-            let is_due = now.mono_ns >= prompt_ns;
-            let next_ns = if is_due {
-                now.mono_ns + PROMPT_NS
+        if let Some(prompt_at) = self.prompt_at {
+            let is_due = now.mono >= prompt_at;
+            let next = if is_due {
+                now.mono + PROMPT_NS
             } else {
-                prompt_ns
+                prompt_at
             };
-            self.prompt_ns = node.release_deferred(is_due).then_some(next_ns);
+            self.prompt_at = node.release_deferred(is_due).then_some(next);
         }
     }
 
@@ -300,7 +300,7 @@ impl Grants {
         if let Event::Message(_, Message::Gauge { .. }) = event
             && let Some(slots) = &mut self.slots
         {
-            slots.note_activity(now.mono_ns);
+            slots.note_activity(now.mono);
         }
     }
 
@@ -320,7 +320,7 @@ impl Grants {
             Command::Enqueue(waiter) => ownership.enqueue(&waiter, books, times),
             Command::Recall => ownership.recall(books, times),
             Command::CloseQueues(after_ns) => {
-                ownership.close_queues(times.mono_ns.saturating_add(after_ns));
+                ownership.close_queues(times.mono.saturating_add(after_ns));
             }
             Command::Run(grant, claim, attempt) => {
                 self.attempts.insert(grant, attempt);
@@ -359,21 +359,27 @@ impl Grants {
         }
     }
 
-    /// The monotonic time at which a turn is due even if nothing else happens.
-    pub fn deadline_ns(&self, node: &Node) -> Option<u64> {
-        let courier_ns = self.courier.deadline_ns();
+    /// When a turn is due even if nothing else happens.
+    pub fn deadline(&self, node: &Node) -> Option<Monotonic> {
+        let of_courier = self.courier.deadline();
         if !self.is_enabled() {
-            return courier_ns;
+            return of_courier;
         }
-        // A deadline of 0 is due at once.
-        let now = node.has_channel_events().then_some(0);
-        let poll_ns = self
+        let at_once = node.has_channel_events().then_some(Monotonic::ZERO);
+        let poll_at = self
             .slots
             .as_ref()
-            .and_then(|slots| slots.deadline_ns(self.turned_ns));
-        let ping_ns = (node.peers_up() > 0).then_some(self.ping_ns);
-        let owners_ns = self.ownership.deadline_ns();
-        let deadlines = [now, owners_ns, self.prompt_ns, poll_ns, ping_ns, courier_ns];
+            .and_then(|slots| slots.deadline(self.turned_at));
+        let ping_at = (node.peers_up() > 0).then_some(self.ping_at);
+        let of_owners = self.ownership.deadline();
+        let deadlines = [
+            at_once,
+            of_owners,
+            self.prompt_at,
+            poll_at,
+            ping_at,
+            of_courier,
+        ];
         deadlines.into_iter().flatten().min()
     }
 
@@ -389,12 +395,12 @@ impl Grants {
     }
 
     fn may_rest(&self) -> bool {
-        self.ownership.may_rest() && self.prompt_ns.is_none() && self.commands.is_empty()
+        self.ownership.may_rest() && self.prompt_at.is_none() && self.commands.is_empty()
     }
 
     /// Whether every request has ended, every grant has returned and no message is deferred.
     pub fn is_idle(&self) -> bool {
-        self.ownership.is_idle() && self.prompt_ns.is_none()
+        self.ownership.is_idle() && self.prompt_at.is_none()
     }
 
     /// Whether this member can stop, after [`Grants::leave`]: no peer still takes it for an owner,

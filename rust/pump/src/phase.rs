@@ -6,6 +6,7 @@
 
 use gabion_node::limits::WARM_CATCH_UP_NS;
 use gabion_node::{Node, Progress};
+use gabion_rule::Monotonic;
 
 use crate::limits::MS;
 
@@ -18,7 +19,7 @@ const OTHER_PEERS_NS: u64 = 250 * MS;
 /// expects them to be late.
 pub const READY_WITHOUT_PEERS_NS: u64 = 5_000 * MS;
 /// How long readiness waits in all.
-pub const READY_AT_LAST_NS: u64 = 60_000 * MS;
+const READY_AT_LAST_NS: u64 = 60_000 * MS;
 
 /// How far a member has come since its start. The phases compare in this order. A member that is
 /// `Warm` or `Ready` never goes back.
@@ -67,7 +68,7 @@ pub(crate) struct Backlog {
     pub(crate) is_writing: bool,
 }
 
-/// Follows a member through its phases. Times are monotonic.
+/// Follows a member through its phases.
 #[derive(Debug, Default)]
 pub(crate) struct Startup {
     pub(crate) phase: Phase,
@@ -79,21 +80,21 @@ pub(crate) struct Startup {
     /// then awaited until [`READY_AT_LAST_NS`].
     pub(crate) expects_late_peers: bool,
     /// When the deadlines began to run. It moves along while the connection is `Held`.
-    started_ns: Option<u64>,
+    started_at: Option<Monotonic>,
     /// How long after the start the first peer was up.
     first_peer_ns: Option<u64>,
 }
 
 impl Startup {
     /// Computes the phase, after a turn has taken the node's totals.
-    pub(crate) fn observe(&mut self, node: &Node, backlog: Backlog, now_ns: u64) {
+    pub(crate) fn observe(&mut self, node: &Node, backlog: Backlog, now: Monotonic) {
         if let Phase::Ready(_) = self.phase {
             return;
         }
         if self.connection == Some(Connection::Held) {
-            self.started_ns = None;
+            self.started_at = None;
         }
-        let waited_ns = now_ns.saturating_sub(*self.started_ns.get_or_insert(now_ns));
+        let waited_ns = now.nanos_since(*self.started_at.get_or_insert(now));
         if node.stats().peers_up > 0 {
             self.first_peer_ns.get_or_insert(waited_ns);
         }

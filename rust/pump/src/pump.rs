@@ -14,7 +14,7 @@ use gabion_admit::Plan;
 use gabion_admit::period::{Periods, Priority};
 use gabion_node::limits::FUTURE_EPOCHS_MAX;
 use gabion_node::{Effect, Interval, Node, Now};
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, RuleIdx};
 use gabion_table::{DirtyRow, Loss, SubSpec};
 
 use crate::bases::{Bases, FutureTotals, RowHistory};
@@ -131,22 +131,22 @@ impl RulePlan {
         self.shared_from == u64::MAX
     }
 
-    /// Epochs that can still count at `now_ns`, oldest first. Includes the next one, for members
+    /// Epochs that can still count at `now`, oldest first. Includes the next one, for members
     /// whose clock is ahead.
-    fn live(&self, now_ns: u64) -> std::ops::RangeInclusive<u64> {
-        let now = self.plan.epoch_of(now_ns);
+    fn live(&self, now: ClusterTime) -> std::ops::RangeInclusive<u64> {
+        let current = self.plan.epoch_of(now);
         // The ended epochs that still count. A previous period is kept, but does not count.
         let closed = if self.has_periods {
             0
         } else {
             self.live_epochs.saturating_sub(1)
         };
-        now.saturating_sub(closed)..=now.saturating_add(1)
+        current.saturating_sub(closed)..=current.saturating_add(1)
     }
 
     /// Epochs that a row holds: the live ones, and the previous period. spec: use-1
-    fn kept(&self, now_ns: u64) -> std::ops::RangeInclusive<u64> {
-        let (oldest, newest) = self.live(now_ns).into_inner();
+    fn kept(&self, now: ClusterTime) -> std::ops::RangeInclusive<u64> {
+        let (oldest, newest) = self.live(now).into_inner();
         oldest.saturating_sub(self.has_periods.into())..=newest
     }
 }
@@ -356,7 +356,7 @@ impl Pump {
         self.measure_table(m.table);
         self.buckets.start(m.table, m.now);
         self.prepare(m.node);
-        m.table.mark_started(m.now.cluster_ns);
+        m.table.mark_started(m.now.cluster);
         // If an earlier pump took a new identity, the table's counts belong to that identity.
         self.resume_renewal(m);
         self.inherited_rebuilds = m.table.rebuilds();
@@ -370,7 +370,7 @@ impl Pump {
             is_writing: is_busy || self.buckets.is_behind(),
         };
         let before = self.startup.phase;
-        self.startup.observe(node, backlog, now.mono_ns);
+        self.startup.observe(node, backlog, now.mono);
         self.buckets.set_phase(self.startup.phase);
         self.startup.phase > before && (self.buckets.has_backlog(node) || !self.resets.is_empty())
     }
@@ -478,7 +478,7 @@ impl Pump {
         if is_sending || !is_settled {
             return 0;
         }
-        let replay_ns = self.buckets.next_timer_ns().saturating_sub(now.cluster_ns);
+        let replay_ns = self.buckets.next_timer().nanos_since(now.cluster);
         replay_ns.min(grants.longest_rest_ns())
     }
 
@@ -526,7 +526,7 @@ impl Pump {
         let Some((lines, by_ns)) = self.rewind.take(self.tunables.scrub_rows_per_turn) else {
             return;
         };
-        table.rewind(lines, by_ns, now.cluster_ns, &mut |rule, key| {
+        table.rewind(lines, by_ns, now.cluster, &mut |rule, key| {
             let plan = self.rules.get(usize::from(rule)).map(|rule| rule.plan);
             // A token bucket is replayed from its history.
             let Some(plan) = plan.filter(|plan| plan.as_bucket().is_none()) else {
@@ -545,8 +545,8 @@ impl Pump {
             };
             // The table has cleared a window that was ahead of the clock. The hits announced for it
             // become bases, and those of epochs that are now in the future wait until these begin.
-            let current = plan.epoch_of(now.cluster_ns);
-            let oldest = *self.rules[usize::from(rule)].kept(now.cluster_ns).start();
+            let current = plan.epoch_of(now.cluster);
+            let oldest = *self.rules[usize::from(rule)].kept(now.cluster).start();
             for epoch in oldest..=current + FUTURE_EPOCHS_MAX {
                 let own = m.node.own_count(rule, key, epoch);
                 if own > 0 {
@@ -564,16 +564,14 @@ impl Pump {
     /// Visits the rows that are due. Returns how many held unannounced counts. spec: pmp-7
     fn scrub<T: Counters + ?Sized>(&mut self, m: &mut Member<'_, T>) -> usize {
         let Member { table, now, .. } = *m;
-        let due = self
-            .scrub
-            .due(now.mono_ns, self.tunables.scrub_rows_per_turn);
+        let due = self.scrub.due(now.mono, self.tunables.scrub_rows_per_turn);
         if due == 0 || self.is_copying {
             return 0;
         }
         let mut rows = std::mem::take(&mut self.rows);
         rows.clear();
         let mut cursor = self.scrub.cursor;
-        table.scrub(&mut cursor, due, now.cluster_ns, &mut |row| rows.push(row));
+        table.scrub(&mut cursor, due, now.cluster, &mut |row| rows.push(row));
         self.scrub.cursor = cursor;
         let found = self.absorb_all(m, &rows);
         self.rows = rows;
@@ -611,9 +609,8 @@ impl Pump {
                 continue;
             };
             // The node files a token bucket by interval, which is not an epoch of the table.
-            let epoch =
-                Interval::of(epoch).map_or(epoch, |_| rule_plan.plan.epoch_of(now.cluster_ns));
-            table.note_loss(rule, Loss::Everywhere, epoch, now.cluster_ns);
+            let epoch = Interval::of(epoch).map_or(epoch, |_| rule_plan.plan.epoch_of(now.cluster));
+            table.note_loss(rule, Loss::Everywhere, epoch, now.cluster);
         }
         let mut has_marked = false;
         table.each_loss(&mut |rule, loss, epoch| {
@@ -623,7 +620,7 @@ impl Pump {
             // Only such a rule's losses go to the peers. `Loss::Everywhere` means that a member has
             // dropped its own hits, so that no peer has them either.
             let is_billed = plan.priority.is_quota() && plan.has_periods && !plan.is_local();
-            let kept = plan.kept(now.cluster_ns);
+            let kept = plan.kept(now.cluster);
             if loss != Loss::Everywhere || !is_billed || !kept.contains(&epoch) {
                 return;
             }
@@ -642,7 +639,7 @@ impl Pump {
     fn expire(&mut self, now: Now) {
         let oldest_kept = |rule| {
             // One epoch more than is live, for members whose clock is behind.
-            let live = self.rules[usize::from(rule)].live(now.cluster_ns);
+            let live = self.rules[usize::from(rule)].live(now.cluster);
             live.start().saturating_sub(1)
         };
         self.bases

@@ -13,11 +13,11 @@
 use std::collections::BTreeMap;
 
 use gabion_node::{Interval, Now, Record, Renumbering};
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, Monotonic, RuleIdx};
 
 use crate::buckets::Member;
 use crate::limits::MS;
-use crate::replay::{Entry, date_ns};
+use crate::replay::{Entry, date};
 use crate::timeline::{Marker, Timeline};
 
 /// The first of `KEYS` reserved keys; the number spells "began" in ASCII. Records of one key and
@@ -41,19 +41,19 @@ pub(crate) fn is_marker(key: Key) -> bool {
 /// A rule's timeline as it was last read from the node.
 #[derive(Debug)]
 struct Cached {
-    /// The monotonic time of the turn in which it was read. The replays of one turn of the gossip
-    /// thread share a timeline, unless it lacks a marker that a key's history calls for.
-    read_ns: u64,
+    /// The time of the turn in which it was read. The replays of one turn of the gossip thread
+    /// share a timeline, unless it lacks a marker that a key's history calls for.
+    read_at: Monotonic,
     timeline: Timeline,
 }
 
 /// The timelines of all token buckets.
 #[derive(Debug, Default)]
 pub(crate) struct Rates {
-    /// Monotonic time of the first turn.
-    started_ns: u64,
-    /// Monotonic time at which a reload last changed a rule's rate or burst, or added the rule.
-    changed_ns: BTreeMap<RuleIdx, u64>,
+    /// The time of the first turn.
+    started_at: Monotonic,
+    /// When a reload last changed a rule's rate or burst, or added the rule.
+    changed_at: BTreeMap<RuleIdx, Monotonic>,
     /// The timelines that a replay has used.
     timelines: BTreeMap<RuleIdx, Cached>,
     /// Timelines that rows were raised under before earlier markers arrived. A rescan recognises
@@ -65,30 +65,30 @@ pub(crate) struct Rates {
 
 impl Rates {
     pub(crate) fn start(&mut self, now: Now) {
-        self.started_ns = now.mono_ns;
+        self.started_at = now.mono;
     }
 
     /// The cluster time of the first turn, rounded down to a millisecond.
-    pub(crate) fn start_ns(&self, now: Now) -> u64 {
-        cluster_ns(self.started_ns, now)
+    pub(crate) fn started_at(&self, now: Now) -> ClusterTime {
+        to_cluster(self.started_at, now)
     }
 
     /// Follows a reload, which has `changed` some rules.
     pub(crate) fn reload(&mut self, renumbering: &Renumbering, changed: &[RuleIdx], now: Now) {
-        renumbering.map(&mut self.changed_ns, |rule| rule);
+        renumbering.map(&mut self.changed_at, |rule| rule);
         renumbering.map(&mut self.timelines, |rule| rule);
         renumbering.map(&mut self.outdated, |rule| rule);
         for rule in changed {
-            self.changed_ns.insert(*rule, now.mono_ns);
+            self.changed_at.insert(*rule, now.mono);
             // The timelines were made for the old rate, so the next replay reads them anew.
             self.timelines.remove(rule);
             self.outdated.remove(rule);
         }
     }
 
-    /// Since when this member has had a rule's rate and burst, in cluster time.
-    fn since_ns(&self, rule: RuleIdx, now: Now) -> u64 {
-        cluster_ns(*self.changed_ns.get(&rule).unwrap_or(&self.started_ns), now)
+    /// Since when this member has had a rule's rate and burst.
+    fn since(&self, rule: RuleIdx, now: Now) -> ClusterTime {
+        to_cluster(*self.changed_at.get(&rule).unwrap_or(&self.started_at), now)
     }
 
     /// Reads a rule's markers again after one has changed, if any replay has used them. Otherwise
@@ -122,7 +122,7 @@ impl Rates {
         let has_earlier = earlier_width_ns.is_some();
         let is_current = self.timelines.get(&rule).is_some_and(|cached| {
             let lacks_marker = has_earlier && cached.timeline.markers.is_empty();
-            cached.read_ns == m.now.mono_ns && !lacks_marker
+            cached.read_at == m.now.mono && !lacks_marker
         });
         if !is_current {
             // Wider intervals expire later, and the marker must last as long as the hits it
@@ -139,7 +139,7 @@ impl Rates {
     fn has_earlier_rate(&self, entry: &Entry, rule: RuleIdx, own: Interval, now: Now) -> bool {
         let (interval, _) = entry;
         interval.rate < own.rate
-            || (interval.rate > own.rate && date_ns(entry) < self.since_ns(rule, now))
+            || (interval.rate > own.rate && date(entry) < self.since(rule, now))
     }
 
     /// Whether rows must be replayed again, because they may owe too much.
@@ -161,30 +161,30 @@ impl Rates {
         own: Interval,
         has_earlier: bool,
     ) {
-        let start_ns = self.since_ns(rule, m.now);
+        let since = self.since(rule, m.now);
         let mut markers = stored(m, rule);
         match markers.last().copied() {
             // This member's rate began after the last marker, and nobody has marked it. A later
             // marker would instead be from a member that has already had the next reload.
-            Some(last) if last.interval.rate != own.rate && last.at_ns < start_ns => {
+            Some(last) if last.interval.rate != own.rate && last.at < since => {
                 let width_ns = own.width_ns.max(last.interval.width_ns);
-                let interval = Interval { width_ns, ..own }.at(start_ns);
+                let interval = Interval { width_ns, ..own }.at(since);
                 // After a slowdown, this interval's checkpoints include refill at the faster rate,
                 // and outlive the marker of that rate. So it is marked again in this interval.
-                if last.interval.rate > own.rate && last.at_ns < interval.start_ns {
+                if last.interval.rate > own.rate && last.at < interval.start {
                     let rate = last.interval.rate;
-                    mark(m, rule, Interval { rate, ..interval }, interval.start_ns);
+                    mark(m, rule, Interval { rate, ..interval }, interval.start);
                 }
-                markers.push(mark(m, rule, interval, start_ns));
+                markers.push(mark(m, rule, interval, since));
             }
-            None if has_earlier => markers.push(mark(m, rule, own.at(start_ns), start_ns)),
+            None if has_earlier => markers.push(mark(m, rule, own.at(since), since)),
             _ => {}
         }
         // Several members can mark the same change. The earliest marker is kept.
         markers.dedup_by_key(|marker| marker.interval.rate);
-        let timeline = Timeline { markers, start_ns };
+        let timeline = Timeline { markers, since };
         let cached = Cached {
-            read_ns: m.now.mono_ns,
+            read_at: m.now.mono,
             timeline,
         };
         let Some(old) = self.timelines.insert(rule, cached) else {
@@ -203,20 +203,17 @@ impl Rates {
 /// That is so if it has a marker from before this member's rate began, at a time for which `old`
 /// has another rate or none. A marker that only replaces an expired one of its rate does not count.
 fn changes_past(new: &Timeline, old: &Timeline) -> bool {
-    let mut past = new
-        .markers
-        .iter()
-        .filter(|marker| marker.at_ns < new.start_ns);
+    let mut past = new.markers.iter().filter(|marker| marker.at < new.since);
     past.any(|marker| {
-        let in_force = old.markers.iter().rfind(|old| old.at_ns <= marker.at_ns);
+        let in_force = old.markers.iter().rfind(|old| old.at <= marker.at);
         in_force.is_none_or(|old| old.interval.rate != marker.interval.rate)
     })
 }
 
 /// A monotonic time as cluster time, rounded down to a millisecond.
-fn cluster_ns(mono_ns: u64, now: Now) -> u64 {
-    let age_ns = now.mono_ns.saturating_sub(mono_ns);
-    now.cluster_ns.saturating_sub(age_ns) / MS * MS
+fn to_cluster(mono: Monotonic, now: Now) -> ClusterTime {
+    let age_ns = now.mono.nanos_since(mono);
+    ClusterTime::from_nanos(now.cluster.saturating_sub(age_ns).as_millis() * MS)
 }
 
 /// A rule's markers from all origins, in order of time.
@@ -227,8 +224,8 @@ fn stored<T: ?Sized>(m: &Member<'_, T>, rule: RuleIdx) -> Vec<Marker> {
         m.node.each_record(rule, key, &mut |interval, record| {
             // The change lies within the interval, so the value is cut to the interval's width.
             if let Record::Checkpoint(left_ms @ 1..) = record {
-                let at_ns = interval.after_ns(1) - left_ms.min(interval.width_ns / MS) * MS;
-                markers.push(Marker { at_ns, interval });
+                let at = interval.after(1) - left_ms.min(interval.width_ns / MS) * MS;
+                markers.push(Marker { at, interval });
             }
         });
         // The reserved keys are used in order.
@@ -236,23 +233,28 @@ fn stored<T: ?Sized>(m: &Member<'_, T>, rule: RuleIdx) -> Vec<Marker> {
             break;
         }
     }
-    markers.sort_unstable_by_key(|marker| (marker.at_ns, marker.interval.rate));
+    markers.sort_unstable_by_key(|marker| (marker.at, marker.interval.rate));
     markers
 }
 
-/// Records that the rate of `interval` began at `at_ns`, unless the interval has expired, the
+/// Records that the rate of `interval` began at `at`, unless the interval has expired, the
 /// markers in the state file are still to come, or all reserved keys are taken in that interval.
 /// Returns the marker in any case, so that this member's own replays use it.
-fn mark<T: ?Sized>(m: &mut Member<'_, T>, rule: RuleIdx, interval: Interval, at_ns: u64) -> Marker {
-    if interval.after_ns(Interval::LIVE) > m.now.cluster_ns && !m.node.is_restoring() {
+fn mark<T: ?Sized>(
+    m: &mut Member<'_, T>,
+    rule: RuleIdx,
+    interval: Interval,
+    at: ClusterTime,
+) -> Marker {
+    if interval.after(Interval::LIVE) > m.now.cluster && !m.node.is_restoring() {
         let mut keys = (0..KEYS).map(reserved);
         if let Some(key) = keys.find(|key| is_free(m, rule, *key, interval)) {
             // Records merge by maximum, so this keeps the earliest.
-            let record = Record::Checkpoint((interval.after_ns(1) - at_ns) / MS);
+            let record = Record::Checkpoint((interval.after(1) - at) / MS);
             m.node.record(rule, key, interval, record, m.now);
         }
     }
-    Marker { at_ns, interval }
+    Marker { at, interval }
 }
 
 /// Whether a reserved key has no marker in `interval` yet.

@@ -28,6 +28,7 @@
 use gabion_admit::GcraPlan;
 use gabion_admit::limits::TICK_SHIFT_MAX;
 use gabion_node::{Interval, Record};
+use gabion_rule::ClusterTime;
 
 /// Rate code 0 stands for `2^-RATE_BIAS` hits per nanosecond; each doubling has 32 codes.
 const RATE_BIAS: u32 = 58;
@@ -57,15 +58,17 @@ pub(crate) fn rate_code(plan: &GcraPlan) -> u16 {
 
 /// When an entry applies. A checkpoint follows the hits of its interval and precedes the next
 /// interval's.
-pub(crate) fn order(&(interval, record): &Entry) -> u64 {
+pub(crate) fn order(entry: &Entry) -> ClusterTime {
+    let (interval, record) = *entry;
     match record {
-        Record::Hits { first_ns, .. } => first_ns,
-        Record::Checkpoint(_) => interval.after_ns(1) - 1,
+        Record::Hits { first_at, .. } => first_at,
+        Record::Checkpoint(_) => interval.after(1) - 1,
     }
 }
 
 /// Whether an entry has the width and the rate of `series`.
-pub(crate) fn is_of(series: Interval, (interval, _): &Entry) -> bool {
+pub(crate) fn is_of(series: Interval, entry: &Entry) -> bool {
+    let (interval, _) = entry;
     (interval.width_ns, interval.rate) == (series.width_ns, series.rate)
 }
 
@@ -89,7 +92,7 @@ pub(crate) fn cancel(history: &mut [Entry], refunds: &[Entry]) {
         // From newest to oldest. `left` is the part of the refund that has not cancelled a hit yet,
         // and so belongs to hits which an older checkpoint includes.
         for (interval, record) in history.iter_mut().rev() {
-            if interval.start_ns >= refunded_in.after_ns(1) {
+            if interval.start >= refunded_in.after(1) {
                 continue;
             }
             match record {
@@ -108,18 +111,19 @@ pub(crate) fn cancel(history: &mut [Entry], refunds: &[Entry]) {
 }
 
 /// The time of an entry's first hit, or the start of a checkpoint's interval.
-pub(crate) fn date_ns(&(interval, record): &Entry) -> u64 {
+pub(crate) fn date(entry: &Entry) -> ClusterTime {
+    let (interval, record) = *entry;
     match record {
-        Record::Hits { first_ns, .. } => first_ns,
-        Record::Checkpoint(_) => interval.start_ns,
+        Record::Hits { first_at, .. } => first_at,
+        Record::Checkpoint(_) => interval.start,
     }
 }
 
 /// A time in which a bucket refilled at the rate with this code.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Period {
-    pub(crate) from_ns: u64,
-    pub(crate) until_ns: u64,
+    pub(crate) from: ClusterTime,
+    pub(crate) until: ClusterTime,
     pub(crate) rate: u16,
 }
 
@@ -134,7 +138,7 @@ pub(crate) struct Refill {
     pub(crate) marked: Vec<Period>,
     /// When this member's burst began to apply to hits that were admitted under another burst. At
     /// that time, their debt is cut to this member's burst.
-    pub(crate) capped_ns: u64,
+    pub(crate) capped_at: ClusterTime,
 }
 
 /// A bucket at one moment. Times are in its ticks, counted from that moment.
@@ -144,7 +148,7 @@ pub(crate) struct Replay<'p> {
     /// The width and rate of the intervals that this member writes.
     pub(crate) series: Interval,
     pub(crate) refill: &'p Refill,
-    pub(crate) now_ns: u64,
+    pub(crate) now: ClusterTime,
 }
 
 /// The outcome of a replay.
@@ -166,23 +170,23 @@ impl Replayed {
 impl Replay<'_> {
     /// The ticks that refill between two times at the rate with this code. This member's own code
     /// stands for its exact rate, and any other for a rounded one.
-    fn refilled(&self, rate: u16, from_ns: u64, until_ns: u64) -> i128 {
+    fn refilled(&self, rate: u16, from: ClusterTime, until: ClusterTime) -> i128 {
         if rate == self.series.rate {
-            return self.ticks_at_own_rate(until_ns) - self.ticks_at_own_rate(from_ns);
+            return self.ticks_at_own_rate(until) - self.ticks_at_own_rate(from);
         }
-        self.refilled_by_code(rate, from_ns, until_ns)
+        self.refilled_by_code(rate, from, until)
     }
 
-    /// The ticks that refill from time 0 until `ns` at this member's rate, without wrapping.
-    fn ticks_at_own_rate(&self, ns: u64) -> i128 {
+    /// The ticks that refill from time 0 until `at` at this member's rate, without wrapping.
+    fn ticks_at_own_rate(&self, at: ClusterTime) -> i128 {
         let (multiplier, shift) = self.plan.rate();
-        ((u128::from(ns) * u128::from(multiplier)) >> shift) as i128
+        ((u128::from(at.as_nanos()) * u128::from(multiplier)) >> shift) as i128
     }
 
     /// As [`Replay::refilled`], at the rounded rate that the code stands for. Code 899 is
     /// `32 * 28 + 3`, so a second refills `10^9 * (32 + 3) / 2^(63 - 28)` hits, which is 1.02.
-    fn refilled_by_code(&self, rate: u16, from_ns: u64, until_ns: u64) -> i128 {
-        let scaled = i128::from(until_ns - from_ns) * i128::from(32 + (rate & 31));
+    fn refilled_by_code(&self, rate: u16, from: ClusterTime, until: ClusterTime) -> i128 {
+        let scaled = i128::from(until - from) * i128::from(32 + (rate & 31));
         scaled << self.plan.tick_shift() >> (RATE_BIAS + 5 - u32::from(rate >> 5))
     }
 
@@ -192,27 +196,27 @@ impl Replay<'_> {
         &self,
         rate: u16,
         periods: impl Iterator<Item = &'a Period>,
-        from_ns: u64,
-        until_ns: u64,
+        from: ClusterTime,
+        until: ClusterTime,
     ) -> i64 {
-        let mut sum = self.refilled(rate, from_ns, until_ns);
+        let mut sum = self.refilled(rate, from, until);
         for period in periods {
-            let from_ns = from_ns.max(period.from_ns);
-            let until_ns = until_ns.min(period.until_ns);
-            if from_ns < until_ns {
+            let from = from.max(period.from);
+            let until = until.min(period.until);
+            if from < until {
                 // The rounded rate is used even if this member knows the exact one, so that all
                 // members get the same debt from a checkpoint.
-                sum += self.refilled_by_code(period.rate, from_ns, until_ns);
-                sum -= self.refilled(rate, from_ns, until_ns);
+                sum += self.refilled_by_code(period.rate, from, until);
+                sum -= self.refilled(rate, from, until);
             }
         }
         i64::try_from(sum.clamp((-TICKS_MAX).into(), TICKS_MAX.into())).unwrap_or(0)
     }
 
     /// A time, as the ticks that refill between now and then. Negative in the past.
-    pub(crate) fn ticks(&self, at_ns: u64) -> i64 {
+    pub(crate) fn ticks(&self, at: ClusterTime) -> i64 {
         let periods = self.refill.periods.iter();
-        -self.refilled_with(self.series.rate, periods, at_ns, self.now_ns)
+        -self.refilled_with(self.series.rate, periods, at, self.now)
     }
 
     /// The time, in ticks from now, to which the value of a checkpoint of `interval` is added to
@@ -224,9 +228,9 @@ impl Replay<'_> {
     /// spec: bkt-12
     fn origin(&self, interval: Interval) -> i64 {
         // The end of the interval, or now if the interval has not ended.
-        let end_ns = self.now_ns.clamp(interval.start_ns, interval.after_ns(1));
+        let end = self.now.clamp(interval.start, interval.after(1));
         let faster = self.refill.marked.iter().filter(|p| p.rate > interval.rate);
-        self.ticks(end_ns) - self.refilled_with(interval.rate, faster, interval.start_ns, end_ns)
+        self.ticks(end) - self.refilled_with(interval.rate, faster, interval.start, end)
     }
 
     /// Replays entries that are sorted by [`order`]. Those that were written under another rate or
@@ -243,7 +247,7 @@ impl Replay<'_> {
             // `floor` is the least TAT that the entry implies, before its own hits are added.
             let (floor, rounding, hits) = match record {
                 // The sender's clock may be ahead, but the hits have happened.
-                Record::Hits { hits, first_ns } => (self.ticks(first_ns.min(self.now_ns)), 0, hits),
+                Record::Hits { hits, first_at } => (self.ticks(first_at.min(self.now)), 0, hits),
                 Record::Checkpoint(debt) => {
                     let debt = (debt >> (TICK_SHIFT_MAX - shift)) as i64;
                     // A checkpoint is rounded down to 27 bits. It still takes over as the anchor if
@@ -265,9 +269,9 @@ impl Replay<'_> {
                 // The entry may raise the debt only to what was `allowed` when this member's burst
                 // began to apply, or at the entry's own time if that is later. It never lowers the
                 // debt.
-                let capped_ns = self.refill.capped_ns.max(order(entry)).min(self.now_ns);
+                let capped_at = self.refill.capped_at.max(order(entry)).min(self.now);
                 tat = next
-                    .min(self.ticks(capped_ns).saturating_add(allowed))
+                    .min(self.ticks(capped_at).saturating_add(allowed))
                     .max(tat);
             }
         }
@@ -290,7 +294,7 @@ impl Replay<'_> {
         refunds: &[Entry],
     ) -> Record {
         let overlapping = refunds.iter().filter(|(other, _)| {
-            interval.start_ns < other.after_ns(1) && other.start_ns < interval.after_ns(1)
+            interval.start < other.after(1) && other.start < interval.after(1)
         });
         let refunded = sum_hits(overlapping) << self.plan.tick_shift();
         self.checkpoint(interval, tat.saturating_add(refunded))

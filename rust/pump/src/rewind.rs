@@ -26,10 +26,8 @@ impl Rewind {
     pub(crate) fn observe(&mut self, now: Now, rows: u64) {
         let last = self.last.replace(now).unwrap_or(now);
         // Without a step, cluster time would have advanced by as much as monotonic time.
-        let expected_ns = last
-            .cluster_ns
-            .saturating_add(now.mono_ns.saturating_sub(last.mono_ns));
-        let step_ns = expected_ns.saturating_sub(now.cluster_ns);
+        let expected = last.cluster.saturating_add(now.mono.nanos_since(last.mono));
+        let step_ns = expected.nanos_since(now.cluster);
         if step_ns > STEP_MIN_NS {
             self.by_ns = self.by_ns.saturating_add(step_ns);
             self.unvisited = 0..usize::try_from(rows).unwrap_or(usize::MAX);

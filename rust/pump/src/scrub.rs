@@ -10,6 +10,8 @@
 //! rows due.
 // defines: pmp-7
 
+use gabion_rule::Monotonic;
+
 /// A short scan is mostly cache misses. So due rows wait until they fill half a turn's budget or a
 /// 512th of the table, whichever is less.
 const SLICES_MAX: u64 = 512;
@@ -26,7 +28,7 @@ pub(crate) struct Scrub {
     /// Time for which rows are due but not yet visited.
     owed_ns: u64,
     /// When [`Scrub::due`] was last called.
-    last_ns: Option<u64>,
+    polled_at: Option<Monotonic>,
     /// The rows visited in the current pass.
     visited: u64,
     pub(crate) first_pass_done: bool,
@@ -47,17 +49,17 @@ impl Scrub {
         self.first_pass_done || self.rows_total == 0
     }
 
-    /// How many rows are due at `now_ns`, at most `most`.
-    pub(crate) fn due(&mut self, now_ns: u64, most: usize) -> usize {
+    /// How many rows are due at `now`, at most `most`.
+    pub(crate) fn due(&mut self, now: Monotonic, most: usize) -> usize {
         if self.rows_total == 0 {
             return 0;
         }
-        let last = self.last_ns.replace(now_ns).unwrap_or(now_ns);
+        let last = self.polled_at.replace(now).unwrap_or(now);
         // The first pass uses every turn's whole budget.
         if !self.first_pass_done {
             return most;
         }
-        self.owed_ns = self.owed_ns.saturating_add(now_ns.saturating_sub(last));
+        self.owed_ns = self.owed_ns.saturating_add(now.nanos_since(last));
         let rows =
             u128::from(self.owed_ns) * u128::from(self.rows_total) / u128::from(self.period_ns);
         let rows = usize::try_from(rows).unwrap_or(usize::MAX);
@@ -99,6 +101,10 @@ impl Scrub {
 mod tests {
     use super::*;
 
+    fn at(ns: u64) -> Monotonic {
+        Monotonic::from_nanos(ns)
+    }
+
     fn scrub(rows_total: u64, period_ns: u64) -> Scrub {
         Scrub {
             rows_total,
@@ -110,13 +116,13 @@ mod tests {
     #[test]
     fn the_first_pass_runs_at_full_speed_and_later_ones_take_a_period() {
         let mut scrub = scrub(1_000, 1_000_000);
-        assert_eq!(scrub.due(0, 600), 600);
+        assert_eq!(scrub.due(at(0), 600), 600);
         assert_eq!(scrub.advance(600), 0);
-        assert_eq!(scrub.due(10, 600), 600);
+        assert_eq!(scrub.due(at(10), 600), 600);
         assert_eq!(scrub.advance(600), 1);
         let mut visited = 0;
         for step in 1..=100u64 {
-            visited += scrub.due(10 + step * 10_000, 600);
+            visited += scrub.due(at(10 + step * 10_000), 600);
         }
         assert!(
             (990..=1_000).contains(&visited),
@@ -127,10 +133,10 @@ mod tests {
     #[test]
     fn slow_small_tables_lose_no_fraction_of_a_row() {
         let mut scrub = scrub(3, 60_000_000_000);
-        scrub.due(0, 100);
+        scrub.due(at(0), 100);
         scrub.advance(100);
         let visited: usize = (1..=120_000u64)
-            .map(|ms| scrub.due(ms * 1_000_000, 100))
+            .map(|ms| scrub.due(at(ms * 1_000_000), 100))
             .sum();
         assert!(
             (5..=6).contains(&visited),
@@ -141,11 +147,11 @@ mod tests {
     #[test]
     fn a_stalled_driver_catches_up_in_bounded_slices() {
         let mut scrub = scrub(1_000, 1_000);
-        scrub.due(0, 100);
+        scrub.due(at(0), 100);
         scrub.advance(1_000);
-        assert_eq!(scrub.due(1_000_000, 100), 100);
+        assert_eq!(scrub.due(at(1_000_000), 100), 100);
         let mut slices = 1;
-        while scrub.due(1_000_000, 100) > 0 {
+        while scrub.due(at(1_000_000), 100) > 0 {
             slices += 1;
             assert!(slices < 20, "the debt is capped at one pass");
         }

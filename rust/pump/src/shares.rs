@@ -2,6 +2,7 @@
 //! cannot ask the gossip node.
 
 use gabion_node::{Node, Now};
+use gabion_rule::Monotonic;
 
 use crate::counters::Counters;
 use crate::limits::{CLOCK_JUMP_NS, MEMBERS_EVERY_NS};
@@ -9,8 +10,8 @@ use crate::limits::{CLOCK_JUMP_NS, MEMBERS_EVERY_NS};
 /// Remembers what was last written, and when to write again.
 #[derive(Debug, Default)]
 pub(crate) struct Shares {
-    /// When the number of members is next written, in monotonic time.
-    due_ns: u64,
+    /// When the number of members is next written.
+    due: Monotonic,
     /// Cluster time minus monotonic time at the last turn.
     offset_ns: Option<i128>,
 }
@@ -21,15 +22,15 @@ impl Shares {
     /// spec: pace-7
     pub(crate) fn turn<T: Counters + ?Sized>(&mut self, table: &T, node: &Node, now: Now) {
         // Both clocks advance together, so their difference jumps only if cluster time was stepped.
-        let offset_ns = i128::from(now.cluster_ns) - i128::from(now.mono_ns);
+        let offset_ns = i128::from(now.cluster.as_nanos()) - i128::from(now.mono.as_nanos());
         let before_ns = self.offset_ns.replace(offset_ns).unwrap_or(offset_ns);
         if (offset_ns - before_ns).unsigned_abs() > u128::from(CLOCK_JUMP_NS) {
-            table.forget_before(now.cluster_ns);
+            table.forget_before(now.cluster);
         }
-        if now.mono_ns < self.due_ns {
+        if now.mono < self.due {
             return;
         }
-        self.due_ns = now.mono_ns.saturating_add(MEMBERS_EVERY_NS);
+        self.due = now.mono.saturating_add(MEMBERS_EVERY_NS);
         table.set_members(node.peers_up() as u64 + 1);
     }
 }

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use gabion_rule::Monotonic;
 use gabion_table::in_flight::SlotTable;
 
 /// The interval between rounds, which send the changes that are not urgent. spec: slt-4
@@ -17,7 +18,7 @@ const POLL_NS: u64 = 1_000_000;
 /// to end. spec: slt-9
 pub trait Leases: Send + Sync {
     /// Ends the leases that have expired.
-    fn expire(&self, mono_ns: u64);
+    fn expire(&self, now: Monotonic);
     /// Whether none is open.
     fn is_empty(&self) -> bool;
 }
@@ -28,10 +29,10 @@ pub struct InFlight {
     pub(crate) table: Arc<SlotTable>,
     /// `None` if the adapter gives out no leases.
     pub(crate) leases: Option<Arc<dyn Leases>>,
-    /// When the next round is due, in monotonic time.
-    round_ns: u64,
+    /// When the next round is due.
+    round_at: Monotonic,
     /// Until when the table is polled every [`POLL_NS`].
-    active_until_ns: u64,
+    active_until: Monotonic,
 }
 
 impl std::fmt::Debug for InFlight {
@@ -46,23 +47,23 @@ impl InFlight {
         InFlight {
             table,
             leases,
-            round_ns: 0,
-            active_until_ns: 0,
+            round_at: Monotonic::ZERO,
+            active_until: Monotonic::ZERO,
         }
     }
 
     /// Expires leases, and returns the ids of the keys whose weights are due to be sent.
-    pub(crate) fn poll(&mut self, members: usize, mono_ns: u64) -> Vec<u64> {
+    pub(crate) fn poll(&mut self, members: usize, now: Monotonic) -> Vec<u64> {
         // The more members can take slots at once, the further from the limit a change is urgent.
         self.table.set_members(members as u64);
         let mut ids = self.table.urgent_ids();
         if !ids.is_empty() {
-            self.note_activity(mono_ns);
+            self.note_activity(now);
         }
-        if mono_ns >= self.round_ns {
-            self.round_ns = mono_ns + ROUND_NS;
+        if now >= self.round_at {
+            self.round_at = now + ROUND_NS;
             if let Some(leases) = &self.leases {
-                leases.expire(mono_ns);
+                leases.expire(now);
             }
             // The keys whose changes were not urgent.
             ids.extend(self.table.round());
@@ -71,12 +72,12 @@ impl InFlight {
     }
 
     /// Keeps the polls frequent for another round, because more urgent changes are likely.
-    pub(crate) fn note_activity(&mut self, mono_ns: u64) {
-        self.active_until_ns = mono_ns + ROUND_NS;
+    pub(crate) fn note_activity(&mut self, now: Monotonic) {
+        self.active_until = now + ROUND_NS;
     }
 
     /// When to poll next while slots are active. Otherwise the driver's usual polls are enough.
-    pub(crate) fn deadline_ns(&self, polled_ns: u64) -> Option<u64> {
-        (polled_ns < self.active_until_ns).then_some(polled_ns + POLL_NS)
+    pub(crate) fn deadline(&self, polled_at: Monotonic) -> Option<Monotonic> {
+        (polled_at < self.active_until).then_some(polled_at + POLL_NS)
     }
 }

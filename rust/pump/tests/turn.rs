@@ -13,13 +13,18 @@ use std::net::SocketAddr;
 use gabion_admit::{Outcome, Plan};
 use gabion_node::{Config, Effect, Input, LimiterSpec, Node, Now, Tunables as NodeTunables};
 use gabion_pump::{Pump, Tunables, Turn};
-use gabion_rule::{Algorithm, CounterIdentity, Key, Mode, Sliding};
+use gabion_rule::{Algorithm, ClusterTime, CounterIdentity, Key, Mode, Monotonic, Sliding};
 use gabion_table::{Charge, RawMem, SubSpec, Table};
 
 const SECOND: u64 = 1_000_000_000;
 const MS: u64 = 1_000_000;
-const START: u64 = 1_795_910_400 * SECOND;
+const START: ClusterTime = ClusterTime::from_nanos(1_795_910_400 * SECOND);
 const HOUR: u64 = 3_600 * SECOND;
+
+/// The members' monotonic clocks show the same number as cluster time.
+fn mono(time: ClusterTime) -> Monotonic {
+    Monotonic::from_nanos(time.as_nanos())
+}
 
 fn key(n: u64) -> Key {
     let spread = n.wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -52,7 +57,7 @@ struct Member {
     pump: Pump,
     rules: Vec<SubSpec>,
     addr: SocketAddr,
-    at_ns: u64,
+    time: ClusterTime,
     random: u64,
 }
 
@@ -76,7 +81,7 @@ fn node_tunables() -> NodeTunables {
     }
 }
 
-fn node(rules: &[SubSpec], id: u64, session: u32, at_ns: u64) -> Node {
+fn node(rules: &[SubSpec], id: u64, session: u32, time: ClusterTime) -> Node {
     let config = Config {
         node: id,
         incarnation: id * 1_000,
@@ -86,7 +91,7 @@ fn node(rules: &[SubSpec], id: u64, session: u32, at_ns: u64) -> Node {
         limiters: rules.iter().map(limiter).collect(),
         tunables: node_tunables(),
     };
-    Node::new(config, at_ns)
+    Node::new(config, mono(time))
 }
 
 impl Member {
@@ -99,21 +104,21 @@ impl Member {
             pump: Pump::new(rules, 2, Tunables::default()),
             rules: rules.to_vec(),
             addr: SocketAddr::from(([127, 0, 0, 1], port)),
-            at_ns: START,
+            time: START,
             random: id,
         }
     }
 
     fn now(&self) -> Now {
         Now {
-            mono_ns: self.at_ns,
-            cluster_ns: self.at_ns,
+            mono: mono(self.time),
+            cluster: self.time,
         }
     }
 
     fn hit(&self, n: u64, hits: u32) -> bool {
         let mut charges = [Charge::new(0, key(n), hits, Mode::Enforce, 0)];
-        self.table.decide(&mut charges, self.at_ns).outcome == Outcome::Allowed
+        self.table.decide(&mut charges, self.time).outcome == Outcome::Allowed
             && charges[0].fail_open.is_none()
     }
 
@@ -131,21 +136,21 @@ impl Member {
     }
 
     fn used(&self, n: u64) -> u64 {
-        self.table.read(0, key(n), self.at_ns).used
+        self.table.read(0, key(n), self.time).used
     }
 
     fn own(&self, n: u64) -> u32 {
-        let epoch = self.rules[0].plan.epoch_of(self.at_ns);
+        let epoch = self.rules[0].plan.epoch_of(self.time);
         self.node.own_count(0, key(n), epoch)
     }
 
     fn remote(&self, n: u64) -> u64 {
-        let epoch = self.rules[0].plan.epoch_of(self.at_ns);
+        let epoch = self.rules[0].plan.epoch_of(self.time);
         self.node.remote_total(0, key(n), epoch)
     }
 
     fn new_leader(&mut self, session: u32) {
-        self.node = node(&self.rules, self.id, session, self.at_ns);
+        self.node = node(&self.rules, self.id, session, self.time);
         self.pump = Pump::new(&self.rules, 2, Tunables::default());
     }
 }
@@ -200,7 +205,7 @@ impl Pair {
             }
         }
         for member in &mut self.members {
-            member.at_ns += MS;
+            member.time += MS;
         }
     }
 
@@ -380,12 +385,12 @@ fn the_scrub_finds_what_a_killed_worker_left_unmarked() {
     let member = &mut pair.members[0];
     assert!(member.hit(1, 40));
     // Lose the dirty mark, as if a driver had drained it and died.
-    member.table.drain_dirty(100, member.at_ns, &mut |_| {});
+    member.table.drain_dirty(100, member.time, &mut |_| {});
     member.turn();
     assert_eq!(member.own(1), 0);
     let mut found_after = None;
     for second in 1..=70u64 {
-        member.at_ns += SECOND;
+        member.time += SECOND;
         member.turn();
         if member.own(1) == 40 {
             found_after.get_or_insert(second);
@@ -427,7 +432,7 @@ fn at_rest_the_pause_grows_to_ten_milliseconds_and_a_hit_ends_it() {
     for _ in 0..8 {
         let turn = member.turn();
         pauses.push(turn.next_turn_ns / MS);
-        member.at_ns += turn.next_turn_ns;
+        member.time += turn.next_turn_ns;
     }
     assert_eq!(pauses.last(), Some(&10), "{pauses:?}");
     assert!(pauses.windows(2).all(|two| two[0] <= two[1]), "{pauses:?}");
@@ -488,7 +493,7 @@ fn after_a_clock_was_set_back_no_hit_is_announced_twice() {
         (10, 3),
         (11, 1),
     ] {
-        member.at_ns = START + second * SECOND;
+        member.time = START + second * SECOND;
         assert!(member.hit(1, hits));
         *truth.entry(second).or_insert(0) += hits;
         member.turn();
@@ -555,11 +560,13 @@ fn among_many_keys_only_a_half_used_one_keeps_turns_frequent() {
     // An urgent row here, and its total at the peer.
     assert!(pair.members[0].hit(1, 60_000));
     assert_eq!(pair.members[0].turn().next_turn_ns, MS);
-    let (now, mut buffer) = (pair.members[0].now(), [0; 1_200]);
+    let now = pair.members[0].now();
+    let mut buffer = [0; 1_200];
     let [sender, receiver] = &mut pair.members;
     assert_eq!(receiver.turn().next_turn_ns, 10 * MS);
     while let Some((_, length)) = sender.node.poll_transmit(now, &mut buffer, &mut || 1) {
-        let (from, bytes) = (sender.addr, &buffer[..length]);
+        let from = sender.addr;
+        let bytes = &buffer[..length];
         receiver.node.handle(Input::Datagram { from, bytes }, now);
     }
     assert_eq!(receiver.turn().next_turn_ns, MS);

@@ -58,7 +58,12 @@ impl Marks {
             clippy::cast_possible_truncation,
             reason = "any bits of a hash will do"
         )]
-        let (index, mark) = (key.a as usize, key.b as u32 ^ SALT.load(Acquire));
+        let index = key.a as usize;
+        #[expect(
+            clippy::cast_possible_truncation,
+            reason = "any bits of a hash will do"
+        )]
+        let mark = key.b as u32 ^ SALT.load(Acquire);
         let Some(set) = self.0.get(index & (self.0.len() - 1)) else {
             return false;
         };

@@ -1,9 +1,7 @@
 //! Evaluates the `only_if` and `except_if` conditions on a request's attributes.
 //!
-//! A list has up to 16 alternatives, and holds if any of them does. An alternative has up to 16
-//! clauses, each of which tests one attribute, and holds if all of them do. A test is a pattern, a
-//! list of up to 256 patterns of which one must match, or `{networks: [...]}`. An absent attribute
-//! matches only `""`, and is in no network.
+//! A list holds if any of its alternatives does, and an alternative holds if all of its clauses do.
+//! An absent attribute matches only `""`, and is in no network.
 //!
 //! An attribute can also be unreadable, such as an nginx variable that fails. The logic is
 //! therefore three-valued: the result is unknown only if it depends on such an attribute. The

@@ -1,8 +1,7 @@
 //! Counter keys: a 96-bit keyed hash of a counter identity and a descriptor's values.
 //!
-//! All members of a cluster hash under one secret, so they derive the same fixed-size key for a
-//! client, and store and replicate counts under that key. The rule's reset generation is hashed
-//! too, so raising it restarts the rule's counters.
+//! All members of a cluster hash under one secret, so they derive the same key for a client. The
+//! rule's reset generation is hashed too, so raising it restarts the rule's counters.
 //!
 //! Entries are sorted by key, so their order matters only among duplicate keys. Values are
 //! length-prefixed, so a client cannot construct a collision without the secret. Hashing does not
@@ -169,7 +168,7 @@ impl KeyHasher {
     /// share one counter. Bit `i` selects position `i` in *canonical order*, which is sorted by
     /// key: with the keys `path` and `user`, `0b10` selects `user`.
     // spec: rule-22
-    pub fn key_sharing(
+    pub(crate) fn key_sharing(
         &self,
         identity: &CounterIdentity,
         entries: &[(&[u8], &[u8])],
@@ -385,7 +384,8 @@ mod tests {
         let (hasher, identity) = (KeyHasher::new([7; 16]), CounterIdentity([9; 16]));
         let mut cached = ValueHasher::new(identity);
         for i in 0..1_000_u32 {
-            let (value, generation) = (i.to_string().repeat(i as usize / 3 % 100), i / 7 % 3);
+            let value = i.to_string().repeat(i as usize / 3 % 100);
+            let generation = i / 7 % 3;
             let expected = hasher.key(&identity, &[(b"a", value.as_bytes())], generation);
             assert_eq!(cached.key(&hasher, value.as_bytes(), generation), expected);
         }

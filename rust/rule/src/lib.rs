@@ -20,6 +20,7 @@ pub mod billed;
 mod bindings;
 pub mod blocked_proxies;
 mod canonical;
+mod clock;
 mod condition;
 pub mod config;
 mod conflicts;
@@ -72,6 +73,7 @@ mod step;
 mod table;
 mod tier;
 
+pub use clock::{ClusterTime, Monotonic};
 pub use condition::{Alternative, Clause, Test};
 pub use config::{DescriptorConfig, RuleConfig};
 pub use control::{
@@ -100,6 +102,6 @@ pub use request_index::Scan;
 pub use rule::{
     Algorithm, DescriptorPattern, Fallback, Matching, Mode, Rule, Sliding, ValuePattern,
 };
-pub use scalar::{parse_bool, parse_size_bytes};
+pub use scalar::parse_size_bytes;
 pub use table::{RuleIdx, RuleTable};
 pub use tier::{ChargeAfter, Tier, Tiers};

@@ -77,10 +77,6 @@ impl Replacing {
         replacing
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.replaced.is_empty()
-    }
-
     /// Whether `rule` replaces the limiter of `other`.
     pub(crate) fn replaces(&self, rule: RuleIdx, other: RuleIdx) -> bool {
         let replaced = self.replaced.get(usize::from(rule));

@@ -18,7 +18,7 @@ use crate::rule::{DescriptorPattern, Matching, Mode, Rule, ValuePattern};
 use crate::table::{RuleIdx, RuleTable};
 
 /// The largest `size`. It leaves room for other keys among all the waiters of a member.
-pub const SIZE_MAX: u32 = 10_000;
+pub(crate) const SIZE_MAX: u32 = 10_000;
 pub(crate) const TIMEOUT_DEFAULT_NS: u64 = 60_000_000_000;
 /// The longest `timeout`.
 pub const TIMEOUT_MAX_NS: u64 = 3_600_000_000_000;

@@ -106,7 +106,7 @@ impl Rate {
     }
 
     /// Shortest window, in whole milliseconds, over which the limit is at least one hit.
-    pub fn least_window_ns(&self) -> u64 {
+    pub(crate) fn least_window_ns(&self) -> u64 {
         let ns = self.per_ns.div_ceil(self.hits.max(1));
         ns.div_ceil(1_000_000).saturating_mul(1_000_000)
     }

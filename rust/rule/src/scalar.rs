@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 /// Parses `true`, `yes`, `on` and `false`, `no`, `off`, ignoring case.
-pub fn parse_bool(text: &str) -> Option<bool> {
+pub(crate) fn parse_bool(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" => Some(true),
         "false" | "no" | "off" => Some(false),

@@ -204,12 +204,6 @@ impl RuleTable {
         Some(stable.short())
     }
 
-    /// Whether any rule asks a key's owner for quota, and so has an [`RuleTable::exact_name`].
-    #[inline]
-    pub fn any_exact(&self) -> bool {
-        self.any_exact
-    }
-
     /// The wire name of a rule's counters, if its requests ask the one member that owns a key for
     /// quota. See [`Rule::asks_owner`].
     pub fn exact_name(&self, rule: RuleIdx) -> Option<u64> {
@@ -245,7 +239,7 @@ impl RuleTable {
 
     /// The hash by which a flag's percentage selects keys. Unlike [`RuleTable::key`], it depends on
     /// a token bucket's rate. It must not change, or a stored percentage would select other keys.
-    pub fn rollout_key(
+    pub(crate) fn rollout_key(
         &self,
         hasher: &KeyHasher,
         rule: RuleIdx,
@@ -292,11 +286,6 @@ impl RuleTable {
             return Some(key);
         }
         Some(hasher.key_sharing(identity, entries, generation, shared))
-    }
-
-    /// Whether any rule has `replaces`. If not, [`RuleTable::replaces`] can be skipped.
-    pub fn any_replaces(&self) -> bool {
-        !self.replacing.is_empty()
     }
 
     /// Whether a request that matches `rule` is exempt from `other`. Does not allocate.

@@ -91,11 +91,6 @@ impl Tiers {
         &self.tiers
     }
 
-    /// The limit for a value, or `None` to use the rule's own. Does not allocate.
-    pub fn limit_for(&self, value: &[u8]) -> Option<u32> {
-        Some(self.find(value)?.limit)
-    }
-
     pub(crate) fn find(&self, value: &[u8]) -> Option<&Tier> {
         let found = self
             .tiers

@@ -108,7 +108,8 @@ fn indexed_request_rules_allocate_nothing() {
         entries: &[(b"path", b"/7"), (b"ip", &[b'1'; 5_000])],
         has_query: true,
     };
-    let (mut aside, mut applied) = (Aside::default(), 0);
+    let mut aside = Aside::default();
+    let mut applied = 0;
     let allocations = allocations_of(|| {
         let count = |_, outcome: Result<_, _>| applied += usize::from(outcome.is_ok());
         table.for_each_request_rule(b"d", &values, &context, &mut aside, Scan::Indexed, count);
@@ -176,7 +177,9 @@ fn paths_shields_replacements_and_shared_counters_allocate_nothing() {
     let table = RuleTable::build(rules).expect("valid rules");
     let hasher = KeyHasher::derived_from_cluster("c");
     let mut matches = Matches::new();
-    let (mut seen, mut shielded, mut replaced) = (0, 0, 0usize);
+    let mut seen = 0;
+    let mut shielded = 0;
+    let mut replaced = 0usize;
     let allocations = allocations_of(|| {
         let requests: [&[(&[u8], &[u8])]; 5] = [
             &[(b"a", b"1"), (b"b", b"xyz")],
@@ -235,15 +238,16 @@ fn deriving_attributes_and_showing_them_allocates_nothing() {
         ["192.0.2.1", &many, ""],
         ["192.168.0.1", "", "/a"],
     ];
-    let (mut values_seen, mut shown) = (0, 0);
+    let mut values_seen = 0;
+    let mut shown = 0;
     let allocations = allocations_of(|| {
         for [peer, forwarded, path] in &requests {
-            let source = |slot| {
+            let source = |source_index| {
                 Found::of(
                     match table
                         .sources()
                         .iter()
-                        .nth(usize::from(slot))
+                        .nth(usize::from(source_index))
                         .unwrap_or_default()
                     {
                         b"peer" => peer.as_bytes(),

@@ -13,7 +13,7 @@ use crate::files::SECRET_BYTES;
 use crate::state_directory;
 
 /// The shortest admin token.
-pub const TOKEN_BYTES_MIN: usize = 16;
+const TOKEN_BYTES_MIN: usize = 16;
 /// The name of the generated file in the state directory.
 const FILE_NAME: &str = "admin-token";
 /// The state directories of root, and of the systemd unit that Gabion ships.

@@ -11,10 +11,10 @@ use std::path::Path;
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use gabion_wire::KeyRing;
 
-pub use crate::admin_token::{AdminToken, TOKEN_BYTES_MIN};
+pub use crate::admin_token::AdminToken;
 
 /// The largest key or token file.
-pub const SECRET_BYTES: u64 = 64 << 10;
+pub(crate) const SECRET_BYTES: u64 = 64 << 10;
 
 /// Why a file could not be read. The caller adds the path.
 #[derive(Debug, thiserror::Error)]

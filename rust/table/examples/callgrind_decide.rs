@@ -12,12 +12,12 @@
 //! own limit). Hashing the key is not included.
 
 use gabion_admit::{Outcome, Plan};
-use gabion_rule::{Algorithm, CounterIdentity, Key, Mode, Sliding};
+use gabion_rule::{Algorithm, ClusterTime, CounterIdentity, Key, Mode, Sliding};
 use gabion_table::limits::OPEN_LIMIT;
 use gabion_table::{Charge, SubSpec, Table};
 
 const SECOND_NS: u64 = 1_000_000_000;
-const START_NS: u64 = 1_000_000 * 3_600 * SECOND_NS;
+const START: ClusterTime = ClusterTime::from_nanos(1_000_000 * 3_600 * SECOND_NS);
 
 fn plan(kind: &str) -> Plan {
     let limit = match kind {
@@ -67,10 +67,10 @@ fn main() {
         b: 0xfedc_ba98_7654,
     };
     if kind == "returned" {
-        let hour_ago_ns = START_NS - 3_600 * SECOND_NS;
-        table.decide(&mut [Charge::new(0, key, 1, Mode::Enforce, 0)], hour_ago_ns);
-        table.drain_dirty(usize::MAX, hour_ago_ns, &mut |_| {});
-        table.scrub(&mut 0, usize::MAX, START_NS, &mut |_| {});
+        let hour_ago = START - 3_600 * SECOND_NS;
+        table.decide(&mut [Charge::new(0, key, 1, Mode::Enforce, 0)], hour_ago);
+        table.drain_dirty(usize::MAX, hour_ago, &mut |_| {});
+        table.scrub(&mut 0, usize::MAX, START, &mut |_| {});
         assert_eq!(table.stats().scrubbed, 1);
     }
     let own = kind == "own";
@@ -80,7 +80,7 @@ fn main() {
         if own {
             charges[0].limit = Some(u32::MAX >> 8);
         }
-        let decision = table.decide(std::hint::black_box(&mut charges), START_NS + n * 1_000);
+        let decision = table.decide(std::hint::black_box(&mut charges), START + n * 1_000);
         allowed += u64::from(decision.outcome == Outcome::Allowed);
     }
     println!("{kind}: {allowed} of {count} allowed");

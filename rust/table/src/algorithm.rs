@@ -19,7 +19,7 @@ use crate::word::{
 use crate::worth::Worth;
 use gabion_admit::period::{Periods, Priority};
 use gabion_admit::{GcraPlan, Plan, Verdict};
-use gabion_rule::RuleIdx;
+use gabion_rule::{ClusterTime, RuleIdx};
 
 /// The result of adjusting one row to a backward clock step.
 ///
@@ -76,7 +76,7 @@ fn ahead_max(plan: &Plan) -> i64 {
         Plan::Window(w) => HEAD_AHEAD_NS
             .div_ceil(w.bucket_ns)
             .max(HEAD_AHEAD_EPOCHS_MIN),
-        Plan::Gcra(g) => g.debt_max_ticks() + g.ticks(HEAD_AHEAD_NS).min(1 << 44),
+        Plan::Gcra(g) => g.debt_max_ticks() + g.ticks_in(HEAD_AHEAD_NS).min(1 << 44),
     };
     i64::try_from(max).unwrap_or(i64::MAX)
 }
@@ -189,11 +189,11 @@ impl Sub {
         &self,
         ancestor: Option<&OldRow<M>>,
         generation: u64,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<(usize, u64)> {
         match &self.plan {
             Plan::Window(w) => {
-                let (now_epoch, _) = w.split(now_ns);
+                let (now_epoch, _) = w.split(now);
                 // The old head's count is also copied to the ring. That keeps the count if the old
                 // row moves to a new epoch before its head is copied.
                 let (epoch, word) = ancestor?.head_as_word(now_epoch, generation);
@@ -207,7 +207,7 @@ impl Sub {
             // A local count of 0 keeps `can_free` from ending a new row, which owes nothing until
             // its first charge. An inherited row has such a word already.
             Plan::Gcra(g) if ancestor.is_none() => {
-                let (epoch, _) = g.split(now_ns);
+                let (epoch, _) = g.split(now);
                 Some((RING + (epoch & 1) as usize, tagged(generation, epoch, 0)))
             }
             Plan::Gcra(_) => None,
@@ -219,14 +219,14 @@ impl Sub {
         &self,
         ancestor: Option<&OldRow<M>>,
         fresh: u64,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> u64 {
         match (&self.plan, ancestor) {
-            (Plan::Window(w), None) => self.format.with(fresh, w.split(now_ns).0, 0),
+            (Plan::Window(w), None) => self.format.with(fresh, w.split(now).0, 0),
             (Plan::Window(_), Some(old)) => old.window_head(self, fresh),
             // A TAT of now is a full bucket.
-            (Plan::Gcra(g), None) => with_tat(fresh, g.ticks(now_ns)),
-            (Plan::Gcra(g), Some(old)) => with_tat(fresh, old.tat_for(g, now_ns)),
+            (Plan::Gcra(g), None) => with_tat(fresh, g.ticks(now)),
+            (Plan::Gcra(g), Some(old)) => with_tat(fresh, old.tat_for(g, now)),
         }
     }
 }
@@ -254,7 +254,7 @@ impl<M: Mem> Table<M> {
         fmt: HeadFormat,
         spot: Spot,
         op: RowOp,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Verdict> {
         let RowOp {
             hits, limit, act, ..
@@ -262,37 +262,37 @@ impl<M: Mem> Table<M> {
         match (&sub.plan, limit) {
             // An operation ignores the shares if the member that owns the key grants its quota.
             (Plan::Window(plan), _) if sub.shares && !op.ignores_shares => {
-                self.charge_shared(sub, plan, fmt, spot, op, now_ns)
+                self.charge_shared(sub, plan, fmt, spot, op, now)
             }
             // `Open` adds no check besides the window's limit.
             (Plan::Window(plan), None) => {
-                self.charge_window(sub, plan, fmt, spot, hits, act, now_ns, Open)
+                self.charge_window(sub, plan, fmt, spot, hits, act, now, Open)
             }
             (Plan::Window(plan), Some(limit)) => {
-                self.charge_limited(sub, plan.with_limit(limit), fmt, spot, hits, act, now_ns)
+                self.charge_limited(sub, plan.with_limit(limit), fmt, spot, hits, act, now)
             }
             (Plan::Gcra(plan), Some(burst)) => {
-                self.charge_bucket(sub, &plan.with_burst(burst), fmt, spot, hits, act, now_ns)
+                self.charge_bucket(sub, &plan.with_burst(burst), fmt, spot, hits, act, now)
             }
-            (Plan::Gcra(plan), _) => self.charge_bucket(sub, plan, fmt, spot, hits, act, now_ns),
+            (Plan::Gcra(plan), _) => self.charge_bucket(sub, plan, fmt, spot, hits, act, now),
         }
     }
 
     /// Reads what a live row holds, to rank it for eviction. Local and remote hits count alike.
-    pub(crate) fn worth(&self, sub: &Sub, fmt: HeadFormat, spot: Spot, now_ns: u64) -> Worth {
+    pub(crate) fn worth(&self, sub: &Sub, fmt: HeadFormat, spot: Spot, now: ClusterTime) -> Worth {
         match &sub.plan {
-            Plan::Window(plan) => self.window_worth(sub, plan, fmt, spot, now_ns),
-            Plan::Gcra(plan) => self.gcra_worth(sub, plan, fmt, spot, now_ns),
+            Plan::Window(plan) => self.window_worth(sub, plan, fmt, spot, now),
+            Plan::Gcra(plan) => self.gcra_worth(sub, plan, fmt, spot, now),
         }
     }
 
     /// Whether an expired row has nothing left to export, and can be freed.
-    pub(crate) fn can_free(&self, sub: &Sub, spot: Spot, now_ns: u64) -> bool {
+    pub(crate) fn can_free(&self, sub: &Sub, spot: Spot, now: ClusterTime) -> bool {
         let fmt = sub.format;
-        let now = sub.plan.epoch_of(now_ns);
+        let now_epoch = sub.plan.epoch_of(now);
         match &sub.plan {
             Plan::Window(plan) => {
-                let age = epoch_ahead(&self.mem, now, fmt.epoch(spot.head));
+                let age = epoch_ahead(&self.mem, now_epoch, fmt.epoch(spot.head));
                 // The driver still exports a count for one epoch after it has stopped counting. An
                 // expired head with a negative age is from before a clock step, and is not kept.
                 age < 0 || age > i64::from(plan.closed) + 1
@@ -301,7 +301,7 @@ impl<M: Mem> Table<M> {
             // driver may not have collected those hits yet.
             Plan::Gcra(_) => !(RING..sub.remote_at + sub.remote).any(|i| {
                 let word = self.mem.load(sub.row(spot.line_index) + i);
-                let age = epoch_ahead(&self.mem, now, tagged_epoch(word));
+                let age = epoch_ahead(&self.mem, now_epoch, tagged_epoch(word));
                 tagged_is_of(word, fmt.generation(spot.head)) && (-2..=2).contains(&age)
             }),
         }
@@ -312,32 +312,38 @@ impl<M: Mem> Table<M> {
         &self,
         sub: &Sub,
         spot: Spot,
-        now_ns: u64,
+        now: ClusterTime,
         out: &mut Counts<'_>,
     ) -> Result<(), u64> {
         match &sub.plan {
-            Plan::Window(plan) => self.export_window(sub, plan, sub.format, spot, now_ns, out)?,
+            Plan::Window(plan) => self.export_window(sub, plan, sub.format, spot, now, out)?,
             Plan::Gcra(plan) => {
                 // A bucket exports the time of each first hit in place of an epoch.
-                for (first_ns, hits) in self.local_intervals(sub, plan, spot, now_ns) {
-                    out.push(first_ns | DirtyRow::TIMED, hits);
+                for (first_hit, hits) in self.local_intervals(sub, plan, spot, now) {
+                    out.push(first_hit.as_nanos() | DirtyRow::TIMED, hits);
                 }
             }
         }
         Ok(())
     }
 
-    /// Adjusts a live row to a clock that stepped back `by_ns` to `now_ns`. spec: pmp-14
-    pub(crate) fn rewind_row(&self, sub: &Sub, spot: Spot, by_ns: u64, now_ns: u64) -> Rewound {
+    /// Adjusts a live row to a clock that stepped back `by_ns` to `now`. spec: pmp-14
+    pub(crate) fn rewind_row(
+        &self,
+        sub: &Sub,
+        spot: Spot,
+        by_ns: u64,
+        now: ClusterTime,
+    ) -> Rewound {
         match &sub.plan {
             Plan::Gcra(plan) => {
-                self.rewind_level(sub, plan, spot, by_ns, now_ns);
+                self.rewind_level(sub, plan, spot, by_ns, now);
                 Rewound::Done
             }
             // A `strict` row must keep its local count, which is what limits its share.
             Plan::Window(w) if !sub.shares => {
                 // A row whose head is now in the future is freed, and the driver rebuilds it.
-                let (now_epoch, _) = w.split(now_ns);
+                let (now_epoch, _) = w.split(now);
                 if epoch_ahead(&self.mem, sub.format.epoch(spot.head), now_epoch) <= 0 {
                     Rewound::Unaffected
                 } else if self.release(sub, spot) {

@@ -25,7 +25,7 @@ use crate::word::{
     tat_ahead, with_tat,
 };
 use gabion_admit::GcraPlan;
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, RuleIdx};
 
 /// The offsets of the words above. The local hits start at [`RING`].
 const FIRST_HIT: usize = RING + 2;
@@ -39,22 +39,22 @@ pub struct Level {
     /// The debt at the given time, in the plan's ticks.
     pub debt_ticks: u64,
     /// The start of the latest interval whose hits the debt can include.
-    pub through_ns: u64,
+    pub through: ClusterTime,
 }
 
 impl<M: Mem> Table<M> {
     /// Raises a token bucket's debt to at least `debt_ticks`, claiming a row if need be. Returns
-    /// its level, or `None` when it has no row, or has hits more than one interval after `now_ns`.
+    /// its level, or `None` when it has no row, or has hits more than one interval after `now`.
     /// spec: bkt-4
     pub fn merge_level(
         &self,
         rule: RuleIdx,
         key: Key,
         debt_ticks: u64,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Level> {
         // Every refund counts as announced, so none is subtracted.
-        self.merge_net_level(rule, key, debt_ticks, &|_, _| u32::MAX, now_ns)
+        self.merge_net_level(rule, key, debt_ticks, &|_, _| u32::MAX, now)
     }
 
     /// As [`Table::merge_level`], less the local refunds that are not `announced`, which means that
@@ -66,7 +66,7 @@ impl<M: Mem> Table<M> {
         key: Key,
         debt_ticks: u64,
         announced: Announced<'_>,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Level> {
         let sub = self.sub(rule)?;
         let plan = sub.gcra()?;
@@ -76,24 +76,24 @@ impl<M: Mem> Table<M> {
         // `Claimant::Remote` may evict a row, and `Claimant::Spare` takes only spare capacity. Only
         // a debt above an eighth of the burst, or above one interval's refill, may evict. The
         // latter is the smaller where callers lower the burst.
-        let who = if debt_ticks > (plan.depth_ticks() / 8).min(plan.ticks(plan.epoch_ns())) {
+        let who = if debt_ticks > (plan.depth_ticks() / 8).min(plan.ticks_in(plan.epoch_ns())) {
             Claimant::Remote
         } else {
             Claimant::Spare
         };
-        let mut spot = match self.find_live(sub, &lookup, key, now_ns) {
+        let mut spot = match self.find_live(sub, &lookup, key, now) {
             Some(spot) => spot,
             None if debt_ticks == 0 => return None,
-            None => self.claim(sub, NARROW, &lookup, key, now_ns, who).ok()?,
+            None => self.claim(sub, NARROW, &lookup, key, now, who).ok()?,
         };
-        let now = plan.ticks(now_ns);
-        let (interval, _) = plan.split(now_ns);
+        let now_ticks = plan.ticks(now);
+        let (interval, _) = plan.split(now);
         // The loop repeats if a worker changes the head, until the row owes enough.
-        while debt_ticks > owed_ticks(spot, now) {
+        while debt_ticks > owed_ticks(spot, now_ticks) {
             // Read after the head: a worker records its refund before it lowers the TAT.
-            let refunded = self.unannounced_ticks(sub, plan, key.refunds(), announced, now_ns);
+            let refunded = self.unannounced_ticks(sub, plan, key.refunds(), announced, now);
             let debt_ticks = debt_ticks.saturating_sub(refunded);
-            if debt_ticks <= owed_ticks(spot, now) {
+            if debt_ticks <= owed_ticks(spot, now_ticks) {
                 break;
             }
             // Readers would take such a debt for a clock step and clamp it, so raise the ceiling
@@ -104,7 +104,7 @@ impl<M: Mem> Table<M> {
                     Some(hits.unwrap_or(u32::MAX))
                 });
             }
-            let raised = with_tat(spot.head, now.wrapping_add(debt_ticks));
+            let raised = with_tat(spot.head, now_ticks.wrapping_add(debt_ticks));
             match self
                 .mem
                 .cas(sub.row(spot.line_index) + HEAD, spot.head, raised)
@@ -125,12 +125,12 @@ impl<M: Mem> Table<M> {
             return None;
         }
         Some(Level {
-            debt_ticks: self.debt(sub, plan, spot, tat_ahead(spot.head & TAT_MASK, now)),
-            through_ns: latest * plan.epoch_ns(),
+            debt_ticks: self.debt(sub, plan, spot, tat_ahead(spot.head & TAT_MASK, now_ticks)),
+            through: ClusterTime::from_nanos(latest * plan.epoch_ns()),
         })
     }
 
-    /// Moves a token bucket back with a clock that stepped back `by_ns` to `now_ns`, so that it
+    /// Moves a token bucket back with a clock that stepped back `by_ns` to `now`, so that it
     /// owes what it did before. Never raises the debt. spec: pmp-14
     pub(crate) fn rewind_level(
         &self,
@@ -138,23 +138,25 @@ impl<M: Mem> Table<M> {
         plan: &GcraPlan,
         mut spot: Spot,
         by_ns: u64,
-        now_ns: u64,
+        now: ClusterTime,
     ) {
         // Local hits in intervals that are now far ahead would be charged again when those
         // intervals come.
-        let (interval, _) = plan.split(now_ns);
+        let (interval, _) = plan.split(now);
         let past = interval.saturating_sub(2);
         for i in RING..CEILING {
             // `ahead` is measured from `past`, so this clears the intervals from `interval + 2` on.
             self.write_word(sub, spot, i, past, |ahead| (ahead? > 3).then_some(0));
         }
-        let now = plan.ticks(now_ns);
-        let unstepped = plan.ticks(now_ns.saturating_add(by_ns));
+        let now_ticks = plan.ticks(now);
+        let unstepped = plan.ticks(now.saturating_add(by_ns));
         loop {
             let tat = spot.head & TAT_MASK;
             // The debt by the clock as it would read without the step.
-            let debt = tat_ahead(tat, unstepped).min(tat_ahead(tat, now)).max(0);
-            let rewound = with_tat(spot.head, now.wrapping_add(debt.unsigned_abs()));
+            let debt = tat_ahead(tat, unstepped)
+                .min(tat_ahead(tat, now_ticks))
+                .max(0);
+            let rewound = with_tat(spot.head, now_ticks.wrapping_add(debt.unsigned_abs()));
             match self
                 .mem
                 .cas(sub.row(spot.line_index) + HEAD, spot.head, rewound)
@@ -184,8 +186,8 @@ impl<M: Mem> Table<M> {
 
     /// Records the time of the interval's first hit. Costs one load if that is known already.
     #[inline(never)]
-    pub(crate) fn note_first_hit(&self, sub: &Sub, plan: &GcraPlan, spot: Spot, now_ns: u64) {
-        let (interval, into_ns) = plan.split(now_ns);
+    pub(crate) fn note_first_hit(&self, sub: &Sub, plan: &GcraPlan, spot: Spot, now: ClusterTime) {
+        let (interval, into_ns) = plan.split(now);
         self.write_word(
             sub,
             spot,
@@ -206,12 +208,14 @@ impl<M: Mem> Table<M> {
         sub: &Sub,
         plan: &GcraPlan,
         spot: Spot,
-        now_ns: u64,
-    ) -> [(u64, u32); 2] {
-        let (now, _) = plan.split(now_ns);
+        now: ClusterTime,
+    ) -> [(ClusterTime, u32); 2] {
+        let (current, _) = plan.split(now);
         [0, 1].map(|i| {
-            let (interval, hits) = self.read_word(sub, spot, RING + i, now).unwrap_or((now, 0));
-            let parts = match self.read_word(sub, spot, FIRST_HIT + i, now) {
+            let (interval, hits) = self
+                .read_word(sub, spot, RING + i, current)
+                .unwrap_or((current, 0));
+            let parts = match self.read_word(sub, spot, FIRST_HIT + i, current) {
                 Some((hit_interval, parts)) if hit_interval == interval => u64::from(parts),
                 // The time was not recorded for this interval, so the hits count from its start.
                 _ => 0,
@@ -220,17 +224,18 @@ impl<M: Mem> Table<M> {
             let first_ns = interval
                 .saturating_mul(plan.epoch_ns())
                 .saturating_add(into_ns);
-            (first_ns, hits)
+            (ClusterTime::from_nanos(first_ns), hits)
         })
     }
 
     /// The interval and value in word `i`, if it is of the row's generation. A word has only the
     /// low bits of its interval's number, so this returns the matching interval that is nearest to
-    /// the interval `now`.
-    fn read_word(&self, sub: &Sub, spot: Spot, i: usize, now: u64) -> Option<(u64, u32)> {
+    /// the interval `current`.
+    fn read_word(&self, sub: &Sub, spot: Spot, i: usize, current: u64) -> Option<(u64, u32)> {
         // SeqCst: after the driver's swap of the dirty word; pairs with the worker's CAS.
         let word = self.mem.load_seq(sub.row(spot.line_index) + i);
-        let interval = now.saturating_add_signed(epoch_ahead(&self.mem, tagged_epoch(word), now));
+        let interval =
+            current.saturating_add_signed(epoch_ahead(&self.mem, tagged_epoch(word), current));
         (word != 0 && tagged_is_of(word, NARROW.generation(spot.head)))
             .then_some((interval, tagged_count(word)))
     }
@@ -266,8 +271,10 @@ impl<M: Mem> Table<M> {
     }
 }
 
-/// The ticks by which a row's TAT is after `now`; 0 if the bucket is full.
+/// The ticks by which a row's TAT is after `now_ticks`; 0 if the bucket is full.
 #[inline]
-fn owed_ticks(spot: Spot, now: u64) -> u64 {
-    tat_ahead(spot.head & TAT_MASK, now).max(0).unsigned_abs()
+fn owed_ticks(spot: Spot, now_ticks: u64) -> u64 {
+    tat_ahead(spot.head & TAT_MASK, now_ticks)
+        .max(0)
+        .unsigned_abs()
 }

@@ -32,7 +32,7 @@ use crate::word::{
 use crate::worth::Worth;
 pub use changes::{Fingerprints, carry_changes};
 use gabion_admit::GcraPlan;
-use gabion_rule::{CounterIdentity, Key, RuleIdx};
+use gabion_rule::{ClusterTime, CounterIdentity, Key, RuleIdx};
 
 /// A table's link to its predecessor, valid while the caller keeps that alive.
 #[derive(Debug)]
@@ -75,10 +75,10 @@ pub fn carry<M: Mem>(
     old_rules: &[SubSpec],
     new: &mut Table<M>,
     new_rules: &[SubSpec],
-    now_ns: u64,
+    now: ClusterTime,
 ) -> Carried {
     new.inherit(new_rules, old, old_rules);
-    let carried = new.take_over(old, &|| now_ns, &mut || {});
+    let carried = new.take_over(old, &|| now, &mut || {});
     new.predecessor = None;
     carried
 }
@@ -144,12 +144,11 @@ impl<M: Mem> Table<M> {
     }
 
     /// Copies the unexpired keys of inherited rules from the predecessor `old`, as far as space
-    /// allows. Nothing is inherited afterwards. `now` returns the cluster time in ns, and `pause`
-    /// is called periodically.
+    /// allows. Nothing is inherited afterwards. `pause` is called periodically.
     pub fn take_over(
         &self,
         old: &Table<M>,
-        now: &dyn Fn() -> u64,
+        clock: &dyn Fn() -> ClusterTime,
         pause: &mut dyn FnMut(),
     ) -> Carried {
         let mut carried = Carried::default();
@@ -166,10 +165,10 @@ impl<M: Mem> Table<M> {
                 let Some(sub) = successors.get(&row.sub.rule) else {
                     continue;
                 };
-                let now_ns = now();
-                let worth = old.worth(row.sub, row.sub.format, row.spot, now_ns);
+                let now = clock();
+                let worth = old.worth(row.sub, row.sub.format, row.spot, now);
                 if worth.exhausted == exhausted {
-                    self.take_over_row(sub, row.key, worth, now_ns, &mut carried);
+                    self.take_over_row(sub, row.key, worth, now, &mut carried);
                 }
             }
         }
@@ -182,17 +181,24 @@ impl<M: Mem> Table<M> {
     }
 
     /// Migrates the row of one key, which has this `worth` so far, and records the result.
-    fn take_over_row(&self, sub: &Sub, key: Key, worth: Worth, now_ns: u64, carried: &mut Carried) {
+    fn take_over_row(
+        &self,
+        sub: &Sub,
+        key: Key,
+        worth: Worth,
+        now: ClusterTime,
+        carried: &mut Carried,
+    ) {
         if worth.is_spent() {
             return;
         }
         let exhausted = worth.exhausted;
-        let inherited = self.inherit_row(sub, key, now_ns);
+        let inherited = self.inherit_row(sub, key, now);
         // Record each epoch whose count found no row, so that a usage export can say that it is
         // incomplete. `Loss::Here` means that peers may still have the count.
         if worth.previous > 0 && matches!(inherited, Some(Err(_))) {
-            let epoch = sub.plan.epoch_of(now_ns).saturating_sub(1);
-            self.note_loss_in(sub, Loss::Here, epoch, now_ns);
+            let epoch = sub.plan.epoch_of(now).saturating_sub(1);
+            self.note_loss_in(sub, Loss::Here, epoch, now);
         }
         match inherited {
             // A row with only a previous period is left out of the result.
@@ -200,11 +206,11 @@ impl<M: Mem> Table<M> {
             Some(Ok(spot)) => {
                 carried.rows += 1;
                 if exhausted {
-                    self.mark_denied(sub, spot.line_index, sub.plan.epoch_of(now_ns));
+                    self.mark_denied(sub, spot.line_index, sub.plan.epoch_of(now));
                 }
             }
             Some(Err(_)) => {
-                self.note_loss_now(sub, Loss::Here, now_ns);
+                self.note_loss_now(sub, Loss::Here, now);
                 carried.left_rows += 1;
                 carried.left_exhausted += u64::from(exhausted);
                 carried.left_hits = carried.left_hits.saturating_add(worth.local_hits);
@@ -221,9 +227,9 @@ impl<M: Mem> Table<M> {
         &self,
         sub: &Sub,
         key: Key,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Result<Spot, FailOpen>> {
-        let worth = self.ancestor(sub, key)?.worth(now_ns);
+        let worth = self.ancestor(sub, key)?.worth(now);
         if worth.is_spent() {
             return None;
         }
@@ -236,14 +242,19 @@ impl<M: Mem> Table<M> {
             Claimant::Remote
         };
         let lookup = Lookup::of(sub, key);
-        Some(self.claim(sub, sub.format, &lookup, key, now_ns, who))
+        Some(self.claim(sub, sub.format, &lookup, key, now, who))
     }
 
     /// Lets a key that is exhausted in the predecessor bypass the doorkeeper, the filter that makes
     /// a new key wait for its second request before it evicts. It passes as a request for the whole
     /// limit.
-    pub(crate) fn inherited_claimant(&self, sub: &Sub, key: Key, now_ns: u64) -> Option<Claimant> {
-        let worth = self.ancestor(sub, key)?.worth(now_ns);
+    pub(crate) fn inherited_claimant(
+        &self,
+        sub: &Sub,
+        key: Key,
+        now: ClusterTime,
+    ) -> Option<Claimant> {
+        let worth = self.ancestor(sub, key)?.worth(now);
         (worth.exhausted && !worth.dead).then_some(Claimant::Request {
             hits: u32::MAX,
             limit: sub.plan.limit(),
@@ -288,9 +299,9 @@ impl<M: Mem> OldRow<M> {
         &self.old.layout.subs[usize::from(self.rule)]
     }
 
-    fn worth(&self, now_ns: u64) -> Worth {
+    fn worth(&self, now: ClusterTime) -> Worth {
         let sub = self.sub();
-        self.old.worth(sub, sub.format, self.spot, now_ns)
+        self.old.worth(sub, sub.format, self.spot, now)
     }
 
     /// Word `i` of the row (a closed bucket, remote total or local count), retagged with
@@ -337,16 +348,16 @@ impl<M: Mem> OldRow<M> {
 
     /// The old row's TAT in the ticks of `to`: the same hits are owed, rounded up, and capped at
     /// the maximum debt of `to`.
-    pub(crate) fn tat_for(&self, to: &GcraPlan, now_ns: u64) -> u64 {
+    pub(crate) fn tat_for(&self, to: &GcraPlan, now: ClusterTime) -> u64 {
         let tat = self.spot.head & TAT_MASK;
         let Some(from) = self.sub().gcra().filter(|from| *from != to) else {
             return tat;
         };
-        let debt = from.debt(tat_ahead(tat, from.ticks(now_ns)));
+        let debt = from.debt(tat_ahead(tat, from.ticks(now)));
         // One hit is `1 << tick_shift` ticks, so this converts to hits and then to the new ticks.
         let owed = (u128::from(debt) << to.tick_shift()).div_ceil(1u128 << from.tick_shift());
         let owed = u64::try_from(owed).unwrap_or(u64::MAX);
-        to.ticks(now_ns).wrapping_add(owed.min(to.debt_max_ticks()))
+        to.ticks(now).wrapping_add(owed.min(to.debt_max_ticks()))
     }
 }
 

@@ -5,13 +5,14 @@
 use crate::Table;
 use crate::layout::{HEAD, RING, Sub};
 use crate::mem::{Fault, Mem};
-use crate::row::{View, ring_index, window_reading};
+use crate::row::{EpochTime, View, ring_index, window_reading};
 use crate::stats::Stat;
 use crate::word::{
     HeadFormat, Spot, TAT_MASK, epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of,
     tat_ahead, with_tat,
 };
 use gabion_admit::{GcraPlan, Verdict, WindowPlan};
+use gabion_rule::ClusterTime;
 
 /// What to do to a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,9 +82,9 @@ impl<M: Mem> Table<M> {
         spot: Spot,
         hits: u32,
         act: Act,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Verdict> {
-        self.charge_window(sub, &plan, fmt, spot, hits, act, now_ns, Open)
+        self.charge_window(sub, &plan, fmt, spot, hits, act, now, Open)
     }
 
     /// Applies `act` to a window's row. `None` if the row was freed or reused meanwhile.
@@ -99,12 +100,12 @@ impl<M: Mem> Table<M> {
         mut spot: Spot,
         hits: u32,
         act: Act,
-        now_ns: u64,
+        now: ClusterTime,
         gate: impl Gate<M>,
     ) -> Option<Verdict> {
-        let now @ (now_epoch, _) = plan.split(now_ns);
+        let epoch_time = EpochTime::of(plan, now);
         loop {
-            let view = self.view(sub, plan, fmt, spot, now);
+            let view = self.view(sub, plan, fmt, spot, epoch_time);
             let within = plan.fits(view.used, hits);
             let share_wait = if within {
                 // A check of 0 hits shows whether one hit would pass.
@@ -116,15 +117,15 @@ impl<M: Mem> Table<M> {
             // `Saturate` records hits that do not fit, and is denied further down.
             if !fits && (act != Act::Saturate || hits == 0) {
                 if let Some(wait) = share_wait {
-                    return self.deny_share(sub, plan, fmt, spot, &view, hits, act, wait, now_ns);
+                    return self.deny_share(sub, plan, fmt, spot, &view, hits, act, wait, now);
                 }
-                return self.deny_window(sub, plan, fmt, spot, &view, hits, act, now_ns);
+                return self.deny_window(sub, plan, fmt, spot, &view, hits, act, now);
             }
             if hits == 0 || matches!(act, Act::Read | Act::Peek) {
-                let verdict = Verdict::allowed(self.reading(sub, plan, spot, now, &view));
+                let verdict = Verdict::allowed(self.reading(sub, plan, spot, epoch_time, &view));
                 return self.still_alive(sub, fmt, spot).then_some(verdict);
             }
-            if view.epoch != now_epoch || view.head_age != 0 || view.void {
+            if view.epoch != epoch_time.epoch || view.head_age != 0 || view.void {
                 // The head is not in the current epoch, so its count may have to be saved first.
                 if let Err(head) = self.close(sub, plan, fmt, spot, &view) {
                     spot.head = fmt.same_owner(head, spot.head).then_some(head)?;
@@ -143,15 +144,17 @@ impl<M: Mem> Table<M> {
                     self.mark_reserved(spot.line_index);
                     let used = view.used.saturating_add(u64::from(hits));
                     spot.head = new;
-                    let mut reading = self.reading(sub, plan, spot, now, &View { used, ..view });
+                    let mut reading =
+                        self.reading(sub, plan, spot, epoch_time, &View { used, ..view });
                     if fits {
                         return Some(Verdict::allowed(reading));
                     }
                     if share_wait.is_some() {
                         reading.remaining = 0;
                     }
-                    let wait = share_wait
-                        .unwrap_or_else(|| self.window_wait_ns(sub, plan, fmt, spot, now, hits));
+                    let wait = share_wait.unwrap_or_else(|| {
+                        self.window_wait_ns(sub, plan, fmt, spot, epoch_time, hits)
+                    });
                     return Some(Verdict::denied(reading, wait));
                 }
                 Err(head) if fmt.same_owner(head, spot.head) => spot.head = head,
@@ -178,20 +181,20 @@ impl<M: Mem> Table<M> {
         view: &View,
         hits: u32,
         act: Act,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Verdict> {
-        let now @ (now_epoch, _) = plan.split(now_ns);
+        let epoch_time = EpochTime::of(plan, now);
         // A read has no hits of its own, so its wait is until one hit fits.
         let next = if act == Act::Read { 1 } else { hits };
-        let wait = self.window_wait_ns(sub, plan, fmt, spot, now, next);
+        let wait = self.window_wait_ns(sub, plan, fmt, spot, epoch_time, next);
         if !self.still_alive(sub, fmt, spot) {
             return None;
         }
         if act != Act::Read {
             // The mark is stored outside the row, and protects it from eviction.
-            self.mark_denied(sub, spot.line_index, now_epoch);
+            self.mark_denied(sub, spot.line_index, epoch_time.epoch);
         }
-        let mut reading = window_reading(plan, now, view, view.used);
+        let mut reading = window_reading(plan, epoch_time, view, view.used);
         if plan.closed > 0 {
             // Quota returns to a sliding window gradually, so the reset is when these hits fit.
             // spec: adm-39
@@ -289,12 +292,12 @@ impl<M: Mem> Table<M> {
         mut spot: Spot,
         hits: u32,
         act: Act,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Verdict> {
-        let now = plan.ticks(now_ns);
+        let now_ticks = plan.ticks(now);
         let at = sub.row(spot.line_index) + HEAD;
         loop {
-            let ahead = tat_ahead(spot.head & TAT_MASK, now);
+            let ahead = tat_ahead(spot.head & TAT_MASK, now_ticks);
             let debt = self.debt(sub, plan, spot, ahead);
             // The TAT is *void*, written before the clock stepped back, if it is more than
             // `ahead_max` ahead. Debt that replay has set above the maximum does not count towards
@@ -309,10 +312,10 @@ impl<M: Mem> Table<M> {
                         return None;
                     }
                     if act != Act::Read {
-                        self.mark_denied(sub, spot.line_index, plan.split(now_ns).0);
+                        self.mark_denied(sub, spot.line_index, plan.split(now).0);
                     }
                     if void && act != Act::Read {
-                        self.replace_void_tat(at, spot.head, now.wrapping_add(debt));
+                        self.replace_void_tat(at, spot.head, now_ticks.wrapping_add(debt));
                     }
                     return Some(Verdict::denied(plan.reading(debt), plan.wait_ns(refusal)));
                 }
@@ -328,14 +331,14 @@ impl<M: Mem> Table<M> {
             let tat = if after == debt && ahead > 0 && !void {
                 spot.head
             } else {
-                now.wrapping_add(after)
+                now_ticks.wrapping_add(after)
             };
             // What a dry run could not add here must not become debt elsewhere.
             let recorded = u32::try_from((after - debt) >> plan.tick_shift()).unwrap_or(hits);
-            self.note_first_hit(sub, plan, spot, now_ns);
+            self.note_first_hit(sub, plan, spot, now);
             match self.mem.cas(at, spot.head, with_tat(spot.head, tat)) {
                 Ok(_) => {
-                    self.add_local(sub, plan, fmt, spot, recorded, now_ns);
+                    self.add_local(sub, plan, fmt, spot, recorded, now);
                     self.mark_reserved(spot.line_index);
                     let reading = plan.reading(after);
                     return Some(match admitted {
@@ -371,11 +374,11 @@ impl<M: Mem> Table<M> {
         fmt: HeadFormat,
         spot: Spot,
         hits: u32,
-        now_ns: u64,
+        now: ClusterTime,
     ) {
         let base = sub.row(spot.line_index);
         let generation = fmt.generation(spot.head);
-        let (epoch, _) = plan.split(now_ns);
+        let (epoch, _) = plan.split(now);
         let at = base + RING + (epoch & 1) as usize;
         loop {
             let old = self.mem.load(at);

@@ -1,6 +1,4 @@
-//! The lock-free protocol by which a key claims a row, such that a key never has two live rows.
-//!
-//! A claim has four steps:
+//! The lock-free protocol by which a key claims a row, such that a key never has two live rows:
 //!
 //! 1. Set the head to *pending* with the next generation, by compare-and-swap (see `seize`). Clear
 //!    the words whose shortened generation has wrapped, since they would look current.
@@ -29,7 +27,7 @@ use crate::types::FailOpen;
 use crate::word::{
     HeadFormat, Spot, State, TAT_BITS, TAT_MASK, sign_extend, tagged_is_of, with_tag_half,
 };
-use gabion_rule::Key;
+use gabion_rule::{ClusterTime, Key};
 
 /// The fingerprint of a tail line, a later line of a long row. It marks the line as used, and
 /// matches no lookup, because the fingerprints of keys are odd.
@@ -46,13 +44,13 @@ impl<M: Mem> Table<M> {
         fmt: HeadFormat,
         lookup: &Lookup,
         key: Key,
-        now_ns: u64,
+        now: ClusterTime,
         who: Claimant,
     ) -> Result<Spot, FailOpen> {
-        let claimed = self.try_claim(sub, fmt, lookup, key, now_ns, who);
+        let claimed = self.try_claim(sub, fmt, lookup, key, now, who);
         // The hits are admitted uncounted, so no peer will have them either.
         if claimed.is_err() && matches!(who, Claimant::Request { .. }) {
-            self.note_loss_now(sub, Loss::Everywhere, now_ns);
+            self.note_loss_now(sub, Loss::Everywhere, now);
         }
         claimed
     }
@@ -64,17 +62,17 @@ impl<M: Mem> Table<M> {
         fmt: HeadFormat,
         lookup: &Lookup,
         key: Key,
-        now_ns: u64,
+        now: ClusterTime,
         who: Claimant,
     ) -> Result<Spot, FailOpen> {
         // A key that had no quota left in the previous table may evict at once, so that a reload
         // does not unblock it.
-        let who = self.inherited_claimant(sub, key, now_ns).unwrap_or(who);
+        let who = self.inherited_claimant(sub, key, now).unwrap_or(who);
         // Even a successful claim goes round again, so that the lookup returns whichever row won.
         for _ in 0..CLAIM_ATTEMPTS_MAX {
             let choice = match self.find(sub, fmt, lookup, key) {
                 Some(spot) => Choice::Ours(spot),
-                None => self.choose(sub, lookup, key, now_ns, who)?,
+                None => self.choose(sub, lookup, key, now, who)?,
             };
             let victim = match choice {
                 Choice::Ours(spot) if fmt.is_live(spot.head) => return Ok(spot),
@@ -82,7 +80,7 @@ impl<M: Mem> Table<M> {
                     // Another worker has written this key's row but not made it live, and may be
                     // dead.
                     if !self.mem.planted(Fault::LostTakeover) {
-                        self.settle(sub, fmt, lookup, key, spot, now_ns);
+                        self.settle(sub, fmt, lookup, key, spot, now);
                     }
                     continue;
                 }
@@ -90,11 +88,11 @@ impl<M: Mem> Table<M> {
                 Choice::Again => continue,
                 Choice::Row(victim) => victim,
             };
-            let Some(spot) = self.seize(sub, victim, now_ns) else {
+            let Some(spot) = self.seize(sub, victim, now) else {
                 continue;
             };
-            if self.fill(sub, fmt, lookup, key, spot, now_ns) {
-                self.settle(sub, fmt, lookup, key, spot, now_ns);
+            if self.fill(sub, fmt, lookup, key, spot, now) {
+                self.settle(sub, fmt, lookup, key, spot, now);
             }
         }
         Err(FailOpen::TableFull)
@@ -109,7 +107,7 @@ impl<M: Mem> Table<M> {
         lookup: &Lookup,
         key: Key,
         spot: Spot,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> bool {
         let base = sub.row(spot.line_index);
         let generation = fmt.generation(spot.head);
@@ -136,7 +134,7 @@ impl<M: Mem> Table<M> {
         }
         // Some algorithms need one more word. Like every `put`, this writes nothing if the claim
         // was lost.
-        let initialised = match sub.first_word(ancestor.as_ref(), generation, now_ns) {
+        let initialised = match sub.first_word(ancestor.as_ref(), generation, now) {
             Some((at, word)) => self.put(base, spot, base + at, |_| word),
             None => true,
         };
@@ -202,7 +200,7 @@ impl<M: Mem> Table<M> {
         lookup: &Lookup,
         key: Key,
         spot: Spot,
-        now_ns: u64,
+        now: ClusterTime,
     ) {
         if !self.mem.planted(Fault::SkipClaimFence) {
             // SeqCst: pairs with the same fence of every other claimer of this key. Of two, the one
@@ -219,7 +217,7 @@ impl<M: Mem> Table<M> {
         }
         let fresh = fmt.make(fmt.generation(spot.head), State::Live, 0);
         let ancestor = self.ancestor(sub, key);
-        let live = sub.first_head(ancestor.as_ref(), fresh, now_ns);
+        let live = sub.first_head(ancestor.as_ref(), fresh, now);
         if self.mem.cas(base + HEAD, spot.head, live).is_ok() {
             // The driver may not have sent the counts that came from the previous table, so the row
             // is marked for replication.
@@ -259,16 +257,16 @@ impl<M: Mem> Table<M> {
     }
 
     /// Whether the claim in this pending head is old enough to count as abandoned.
-    pub(crate) fn is_stale_claim(&self, head: u64, now_ns: u64) -> bool {
+    pub(crate) fn is_stale_claim(&self, head: u64, now: ClusterTime) -> bool {
         // A pending head has its timestamp in the 46 bits that a token bucket uses for its time
         // (TAT).
-        let age = sign_extend(stamp(now_ns).wrapping_sub(head & TAT_MASK), TAT_BITS);
+        let age = sign_extend(stamp(now).wrapping_sub(head & TAT_MASK), TAT_BITS);
         // A claim from the future, after a backward clock step, is abandoned too.
         age.unsigned_abs() > CLAIM_STALE_NS >> STAMP_SHIFT && !self.mem.planted(Fault::LostTakeover)
     }
 }
 
 /// A coarse timestamp that fits the 46 payload bits of any head.
-pub(crate) fn stamp(now_ns: u64) -> u64 {
-    now_ns >> STAMP_SHIFT & TAT_MASK
+pub(crate) fn stamp(now: ClusterTime) -> u64 {
+    now.as_nanos() >> STAMP_SHIFT & TAT_MASK
 }

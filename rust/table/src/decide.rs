@@ -31,7 +31,7 @@ use crate::stats::Stat;
 use crate::types::{Charge, Decision, FailOpen, Overdraft};
 use crate::word::{HeadFormat, NARROW, Spot};
 use gabion_admit::{Outcome, Reading, Verdict};
-use gabion_rule::{Key, Mode, RuleIdx};
+use gabion_rule::{ClusterTime, Key, Mode, RuleIdx};
 
 /// Takes a slow path on a copy, so that the fast path can keep the original in registers.
 #[inline(always)]
@@ -49,35 +49,38 @@ impl<M: Mem> Table<M> {
     /// each charge, keeps their order, and does not allocate. A denial charges nothing but
     /// overdrafts and [`Decision::phantom_hits`].
     #[inline(always)]
-    pub fn decide(&self, charges: &mut [Charge], now_ns: u64) -> Decision {
-        self.dispatch(charges, now_ns, |decision| decision)
+    pub fn decide(&self, charges: &mut [Charge], now: ClusterTime) -> Decision {
+        self.dispatch(charges, now, |decision| decision)
     }
 
     /// As [`Table::decide`], for callers that only need to know whether the request is denied.
     #[inline(always)]
-    pub fn denies(&self, charges: &mut [Charge], now_ns: u64) -> bool {
-        self.dispatch(charges, now_ns, |decision| {
-            decision.outcome == Outcome::Denied
-        })
+    pub fn denies(&self, charges: &mut [Charge], now: ClusterTime) -> bool {
+        self.dispatch(charges, now, |decision| decision.outcome == Outcome::Denied)
     }
 
     /// Picks the path for a request. `keep` extracts what the caller needs from the decision, and
     /// is inlined into each path so that the compiler can omit the rest.
     #[inline(always)]
-    fn dispatch<T>(&self, charges: &mut [Charge], now_ns: u64, keep: impl Fn(Decision) -> T) -> T {
+    fn dispatch<T>(
+        &self,
+        charges: &mut [Charge],
+        now: ClusterTime,
+        keep: impl Fn(Decision) -> T,
+    ) -> T {
         if let [only] = charges {
-            return keep(self.decide_one(only, now_ns));
+            return keep(self.decide_one(only, now));
         }
-        if is_plausible(now_ns) {
+        if is_plausible(now) {
             // `Err` is a denial by a lost race. `None` means that the fast path charged nothing.
-            match self.decide_few(charges, now_ns) {
+            match self.decide_few(charges, now) {
                 Some(Ok(())) => return keep(allowed(charges)),
                 Some(Err(denial)) => return keep(denial),
                 None => {}
             }
         }
         cold_path();
-        keep(self.decide_many(charges, now_ns))
+        keep(self.decide_many(charges, now))
     }
 
     /// Starts to load the lines that the lookup of `key` reads first, so that the cache miss
@@ -104,50 +107,47 @@ impl<M: Mem> Table<M> {
     /// Reads a counter without charging it. During a migration, this may copy its row from the
     /// predecessor. A key without a row reads as unused, even if other members have counted a few
     /// hits of it.
-    pub fn read(&self, rule: RuleIdx, key: Key, now_ns: u64) -> Reading {
+    pub fn read(&self, rule: RuleIdx, key: Key, now: ClusterTime) -> Reading {
         let Some(sub) = self.sub(rule) else {
             return Reading::unused(0);
         };
         let op = RowOp::of(0, None, Act::Read);
-        let (verdict, _) = self.peek(sub, key, op, now_ns);
+        let (verdict, _) = self.peek(sub, key, op, now);
         verdict.reading
     }
 
     #[inline(always)]
-    fn decide_one(&self, charge: &mut Charge, now_ns: u64) -> Decision {
+    fn decide_one(&self, charge: &mut Charge, now: ClusterTime) -> Decision {
         let enforced = charge.mode == Mode::Enforce && charge.overdraft.is_none();
         let sub = match self.sub(charge.rule) {
-            Some(sub) if enforced && is_plausible(now_ns) => sub,
+            Some(sub) if enforced && is_plausible(now) => sub,
             _ => {
-                return on_copy(charge, |copy| {
-                    self.decide_many(slice::from_mut(copy), now_ns)
-                });
+                return on_copy(charge, |copy| self.decide_many(slice::from_mut(copy), now));
             }
         };
         // `fast` is set for a plain fixed window. Both calls give `None` if they charged nothing
         // and left the decision to the slower path.
         let outcome = if sub.fast.is_some() && charge.limit.is_none() {
-            self.decide_fast(sub, charge, now_ns)
+            self.decide_fast(sub, charge, now)
         } else {
-            self.admit_one(sub, charge, now_ns)
-                .map(|()| Outcome::Allowed)
+            self.admit_one(sub, charge, now).map(|()| Outcome::Allowed)
         };
         match outcome {
             Some(outcome) => sole_decision(charge, outcome),
-            None => on_copy(charge, |copy| self.decide_own(sub, copy, now_ns)),
+            None => on_copy(charge, |copy| self.decide_own(sub, copy, now)),
         }
     }
 
     /// Decides an enforced charge that no fast path took.
     #[inline(never)]
-    fn decide_own(&self, sub: &Sub, charge: &mut Charge, now_ns: u64) -> Decision {
+    fn decide_own(&self, sub: &Sub, charge: &mut Charge, now: ClusterTime) -> Decision {
         // A peek, or a cost that can never fit, must not claim a row. Both need the read phase
         // first.
         if charge.peek > 0 || charge.hits > charge.limit_in(sub) {
-            return self.decide_many(slice::from_mut(charge), now_ns);
+            return self.decide_many(slice::from_mut(charge), now);
         }
         let op = charge.op(charge.hits, Act::Enforce);
-        let (verdict, fail_open) = self.charge(sub, charge.key, op, None, now_ns);
+        let (verdict, fail_open) = self.charge(sub, charge.key, op, None, now);
         charge.verdict = verdict;
         charge.fail_open = fail_open;
         sole_decision(charge, verdict.outcome)
@@ -155,8 +155,8 @@ impl<M: Mem> Table<M> {
 
     /// The general path: both phases, for any number and kind of charges.
     #[inline(never)]
-    fn decide_many(&self, charges: &mut [Charge], now_ns: u64) -> Decision {
-        let clock_ok = is_plausible(now_ns);
+    fn decide_many(&self, charges: &mut [Charge], now: ClusterTime) -> Decision {
+        let clock_ok = is_plausible(now);
         for (i, charge) in charges.iter_mut().enumerate() {
             charge.fail_open = None;
             charge.spot = None;
@@ -172,7 +172,7 @@ impl<M: Mem> Table<M> {
             merge(charges);
             self.prefetch(charges);
             for charge in charges.iter_mut() {
-                self.evaluate(charge, now_ns);
+                self.evaluate(charge, now);
             }
         }
         if let Some(decider) = longest_wait(charges) {
@@ -183,7 +183,7 @@ impl<M: Mem> Table<M> {
                 phantom_hits: 0,
             };
         }
-        self.reserve_all(charges, now_ns)
+        self.reserve_all(charges, now)
     }
 
     /// Admits a charge uncounted.
@@ -211,7 +211,7 @@ impl<M: Mem> Table<M> {
     }
 
     /// Evaluates a charge without recording it, unless it is an overdraft.
-    fn evaluate(&self, charge: &mut Charge, now_ns: u64) {
+    fn evaluate(&self, charge: &mut Charge, now: ClusterTime) {
         let (Some(hits), Some(sub)) = (charge.merged, self.sub(charge.rule)) else {
             return;
         };
@@ -226,7 +226,7 @@ impl<M: Mem> Table<M> {
             }
             Mode::DenyAll => {
                 // No wait would help, so the rest of the current epoch (time bucket) is reported.
-                let reset_ns = sub.plan.epoch_rest_ns(now_ns);
+                let reset_ns = sub.plan.epoch_rest_ns(now);
                 let reading = Reading {
                     limit: 0,
                     remaining: 0,
@@ -239,11 +239,11 @@ impl<M: Mem> Table<M> {
                 // Under `AtLimit`, even a check of 0 hits needs one hit of quota.
                 let least = u32::from(charge.overdraft == Some(Overdraft::AtLimit));
                 let op = charge.op(hits.max(charge.peek).max(least), Act::Peek);
-                let (verdict, spot) = self.peek(sub, charge.key, op, now_ns);
+                let (verdict, spot) = self.peek(sub, charge.key, op, now);
                 charge.verdict = verdict;
                 charge.spot = spot;
                 if charge.overdraft.is_some() && hits > 0 {
-                    self.overdraw(sub, charge, hits, now_ns);
+                    self.overdraw(sub, charge, hits, now);
                 }
             }
         }
@@ -251,9 +251,9 @@ impl<M: Mem> Table<M> {
 
     /// Records a cost that is already spent, whatever the request's outcome. spec: adm-38
     #[inline(never)]
-    fn overdraw(&self, sub: &Sub, charge: &mut Charge, hits: u32, now_ns: u64) {
+    fn overdraw(&self, sub: &Sub, charge: &mut Charge, hits: u32, now: ClusterTime) {
         let op = charge.op(hits, Act::Saturate);
-        let (mut verdict, fail_open) = self.charge(sub, charge.key, op, charge.spot, now_ns);
+        let (mut verdict, fail_open) = self.charge(sub, charge.key, op, charge.spot, now);
         if verdict.outcome == Outcome::Denied {
             // The cost is not retried, so the wait is until the budget reopens.
             verdict = Verdict::denied(verdict.reading, verdict.reading.reset_ns);
@@ -263,19 +263,19 @@ impl<M: Mem> Table<M> {
     }
 
     /// The verdict of `op` without charging, and the key's row if it has one.
-    fn peek(&self, sub: &Sub, key: Key, op: RowOp, now_ns: u64) -> (Verdict, Option<Spot>) {
+    fn peek(&self, sub: &Sub, key: Key, op: RowOp, now: ClusterTime) -> (Verdict, Option<Spot>) {
         let fmt = sub.format;
         let lookup = Lookup::of(sub, key);
         // Repeats if the row is reused for another key while it is read.
         for _ in 0..CLAIM_ATTEMPTS_MAX {
-            let Some(spot) = self.find_or_inherit(sub, fmt, &lookup, key, now_ns) else {
+            let Some(spot) = self.find_or_inherit(sub, fmt, &lookup, key, now) else {
                 break;
             };
             if !fmt.is_live(spot.head) {
                 // The row is being claimed, and has no hits yet.
                 break;
             }
-            if let Some(verdict) = self.charge_row(sub, fmt, spot, op, now_ns) {
+            if let Some(verdict) = self.charge_row(sub, fmt, spot, op, now) {
                 return (verdict, Some(spot));
             }
         }
@@ -283,14 +283,14 @@ impl<M: Mem> Table<M> {
         let reading = Reading::unused(limit);
         if op.hits > limit {
             // The key has no row, but these hits would not fit an unused counter either.
-            let wait_ns = sub.plan.epoch_rest_ns(now_ns);
+            let wait_ns = sub.plan.epoch_rest_ns(now);
             return (Verdict::denied(reading, wait_ns), None);
         }
         (Verdict::allowed(reading), None)
     }
 
     /// The second phase of a decision: charges each counter, after none denied on reading.
-    fn reserve_all(&self, charges: &mut [Charge], now_ns: u64) -> Decision {
+    fn reserve_all(&self, charges: &mut [Charge], now: ClusterTime) -> Decision {
         // Zeroing an array for `CHARGES_MAX` takes longer than deciding a few.
         let ranks: &mut [u64] = if charges.len() <= FEW {
             &mut [0; FEW]
@@ -317,7 +317,7 @@ impl<M: Mem> Table<M> {
                 _ => Act::Saturate,
             };
             let op = charge.op(hits, act);
-            let (verdict, fail_open) = self.charge(sub, charge.key, op, charge.spot, now_ns);
+            let (verdict, fail_open) = self.charge(sub, charge.key, op, charge.spot, now);
             charge.verdict = verdict;
             charge.fail_open = fail_open;
             if verdict.outcome == Outcome::Denied && act == Act::Enforce {
@@ -354,14 +354,14 @@ impl<M: Mem> Table<M> {
         key: Key,
         op: RowOp,
         spot: Option<Spot>,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> (Verdict, Option<FailOpen>) {
         // `NARROW` is the usual format of a head. Passing it as a constant makes the shifts
         // constants on the common path.
         if sub.format == NARROW {
-            self.charge_as(sub, NARROW, key, op, spot, now_ns)
+            self.charge_as(sub, NARROW, key, op, spot, now)
         } else {
-            self.charge_as(sub, sub.format, key, op, spot, now_ns)
+            self.charge_as(sub, sub.format, key, op, spot, now)
         }
     }
 
@@ -373,7 +373,7 @@ impl<M: Mem> Table<M> {
         key: Key,
         op: RowOp,
         mut spot: Option<Spot>,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> (Verdict, Option<FailOpen>) {
         // Computed lazily, since it is rarely needed when the row is known.
         let mut lookup = None;
@@ -382,7 +382,7 @@ impl<M: Mem> Table<M> {
             let found = match spot.take() {
                 None => {
                     let lookup = *lookup.get_or_insert_with(|| Lookup::of(sub, key));
-                    self.find_or_inherit(sub, fmt, &lookup, key, now_ns)
+                    self.find_or_inherit(sub, fmt, &lookup, key, now)
                 }
                 known => known,
             };
@@ -395,13 +395,13 @@ impl<M: Mem> Table<M> {
                         limit: op.limit_in(sub),
                     };
                     let lookup = *lookup.get_or_insert_with(|| Lookup::of(sub, key));
-                    match self.claim(sub, fmt, &lookup, key, now_ns, who) {
+                    match self.claim(sub, fmt, &lookup, key, now, who) {
                         Ok(found) => found,
                         Err(why) => return self.uncounted(sub, op, why),
                     }
                 }
             };
-            if let Some(verdict) = self.charge_row(sub, fmt, found, op, now_ns) {
+            if let Some(verdict) = self.charge_row(sub, fmt, found, op, now) {
                 return (verdict, None);
             }
         }
@@ -427,8 +427,8 @@ impl<M: Mem> Table<M> {
 
 /// Whether a time is in `1..=NOW_MAX_NS`. It takes one comparison, because 0 wraps to the maximum.
 #[inline(always)]
-pub(crate) fn is_plausible(now_ns: u64) -> bool {
-    now_ns.wrapping_sub(1) < NOW_MAX_NS
+pub(crate) fn is_plausible(now: ClusterTime) -> bool {
+    now.as_nanos().wrapping_sub(1) < NOW_MAX_NS
 }
 
 /// The decision of a request that is one enforcing charge.

@@ -355,17 +355,17 @@ impl DeniedKeys {
         }
     }
 
-    /// Counts a denial. `settings` has the limit, and the length of the rule's ban in seconds, or
-    /// 0. `sealed` is called only while the key has no text.
+    /// Counts a denial. `ban_seconds` is the length of the rule's ban, or 0. `sealed` is called
+    /// only while the key has no text.
     // spec: ban-7
     pub fn record<T: AsRef<[u8]>>(
         &self,
         subject: Subject,
-        settings: (u32, u32),
+        limit: u32,
+        ban_seconds: u32,
         now_ms: u64,
         sealed: impl FnOnce() -> Option<T>,
     ) {
-        let (limit, ban_seconds) = settings;
         if let Some(row) = self.claim(subject, ban_seconds > 0, now_ms) {
             self.touch(row, limit, ban_seconds, now_ms, now_ms);
             self.0.fetch_add(row.word(COUNT), 1);

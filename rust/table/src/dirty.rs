@@ -22,7 +22,7 @@ use crate::word::{
     HeadFormat, NARROW, Spot, epoch_ahead, index, tagged_count, tagged_epoch, tagged_is_of,
 };
 use gabion_admit::WindowPlan;
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, RuleIdx};
 
 impl<M: Mem> Table<M> {
     /// Marks a row whose local count rose. Costs one load if it is marked already. If a worker is
@@ -76,7 +76,12 @@ impl<M: Mem> Table<M> {
     /// drained. Returns the number of marks cleared, including those of rows with nothing to
     /// report. After `budget` marks the rest stay set, and the next drain resumes near them. A row
     /// with short buckets may take several calls of `f`, newest epochs first.
-    pub fn drain_dirty(&self, budget: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) -> usize {
+    pub fn drain_dirty(
+        &self,
+        budget: usize,
+        now: ClusterTime,
+        f: &mut dyn FnMut(DirtyRow),
+    ) -> usize {
         let words = self.layout.dirty1_words;
         if words == 0 || budget == 0 {
             return 0;
@@ -97,7 +102,7 @@ impl<M: Mem> Table<M> {
             let mut lows = self.mem.swap(at, 0);
             while lows != 0 {
                 let low = high * 64 + lows.trailing_zeros() as usize;
-                if !self.drain_word(low, &mut left, now_ns, f) {
+                if !self.drain_word(low, &mut left, now, f) {
                     // The budget is spent. Restore the bits that are left, and resume here next
                     // time.
                     self.mem.fetch_or(at, lows);
@@ -132,7 +137,7 @@ impl<M: Mem> Table<M> {
         &self,
         low: usize,
         left: &mut usize,
-        now_ns: u64,
+        now: ClusterTime,
         f: &mut dyn FnMut(DirtyRow),
     ) -> bool {
         let at = self.layout.dirty0 + low;
@@ -140,7 +145,7 @@ impl<M: Mem> Table<M> {
         if self.mem.planted(Fault::DrainClearsAfterRead) {
             let mut rows = self.mem.load(at);
             while rows != 0 {
-                self.export(low * 64 + rows.trailing_zeros() as usize, now_ns, f);
+                self.export(low * 64 + rows.trailing_zeros() as usize, now, f);
                 rows &= rows - 1;
                 *left = left.saturating_sub(1);
             }
@@ -159,7 +164,7 @@ impl<M: Mem> Table<M> {
                 return false;
             }
             *left -= 1;
-            self.export(low * 64 + rows.trailing_zeros() as usize, now_ns, f);
+            self.export(low * 64 + rows.trailing_zeros() as usize, now, f);
             rows &= rows - 1;
         }
         true
@@ -167,7 +172,7 @@ impl<M: Mem> Table<M> {
 
     /// Calls `f` with the local counts of row `line_index`, if it is live. A row that is reused
     /// meanwhile is read again, or left to its next mark.
-    pub(crate) fn export(&self, line_index: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
+    pub(crate) fn export(&self, line_index: usize, now: ClusterTime, f: &mut dyn FnMut(DirtyRow)) {
         let pool = &self.layout.pool;
         let base = pool.row(line_index);
         // SeqCst: after the swap of the dirty word; pairs with the worker's CAS of the head.
@@ -179,7 +184,7 @@ impl<M: Mem> Table<M> {
                     row: blank(sub.rule, key, line_index, generation),
                     f: &mut *f,
                 };
-                if let Err(newer) = self.export_counts(sub, spot, now_ns, &mut counts) {
+                if let Err(newer) = self.export_counts(sub, spot, now, &mut counts) {
                     head = newer;
                     continue;
                 }
@@ -205,14 +210,14 @@ impl<M: Mem> Table<M> {
         plan: &WindowPlan,
         fmt: HeadFormat,
         spot: Spot,
-        now_ns: u64,
+        now: ClusterTime,
         out: &mut Counts<'_>,
     ) -> Result<(), u64> {
         let base = sub.row(spot.line_index);
-        let now = plan.split(now_ns).0;
-        let ahead = epoch_ahead(&self.mem, fmt.epoch(spot.head), now);
+        let now_epoch = plan.split(now).0;
+        let ahead = epoch_ahead(&self.mem, fmt.epoch(spot.head), now_epoch);
         // The head has only the low bits of its epoch, and this restores the full number.
-        let epoch = now.wrapping_add_signed(ahead);
+        let epoch = now_epoch.wrapping_add_signed(ahead);
         // With very short buckets, a row can close several between two drains.
         let lookback = EXPORT_LOOKBACK_NS
             .div_ceil(plan.bucket_ns)

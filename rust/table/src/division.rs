@@ -116,7 +116,7 @@ impl<M: Mem> Table<M> {
 #[cfg(test)]
 mod tests {
     use gabion_admit::{GcraPlan, Plan};
-    use gabion_rule::RuleIdx;
+    use gabion_rule::{ClusterTime, RuleIdx};
 
     use crate::tests::{S, T0, fixed, key, one};
     use crate::{Loss, RawMem, Table};
@@ -136,16 +136,16 @@ mod tests {
     }
 
     /// Each key comes twice, which passes the doorkeeper.
-    fn flood(table: &Table<RawMem>, rule: RuleIdx, keys: std::ops::Range<u64>, now_ns: u64) {
+    fn flood(table: &Table<RawMem>, rule: RuleIdx, keys: std::ops::Range<u64>, now: ClusterTime) {
         for of in keys {
-            one(table, rule, of, 2, now_ns);
-            one(table, rule, of, 2, now_ns);
+            one(table, rule, of, 2, now);
+            one(table, rule, of, 2, now);
         }
     }
 
     #[test]
     fn a_flood_takes_no_quota_whether_it_comes_first_or_in_the_next_period() {
-        for (comes_first, flood_ns) in [(false, T0), (true, T0), (false, T0 + 30 * DAY)] {
+        for (comes_first, flood_at) in [(false, T0), (true, T0), (false, T0 + 30 * DAY)] {
             let table = table();
             // After a flood, quotas are spread less evenly. At two thirds, it depends on the keys
             // whether one finds only quotas in its sets.
@@ -156,14 +156,14 @@ mod tests {
             for of in 0..customers {
                 one(&table, QUOTAS, of, 1, T0);
             }
-            flood(&table, ADDRESSES, 20_000..40_000, flood_ns);
-            flood(&table, LOGINS, 0..50, flood_ns);
+            flood(&table, ADDRESSES, 20_000..40_000, flood_at);
+            flood(&table, LOGINS, 0..50, flood_at);
             for of in 0..customers {
                 assert_eq!(table.read_previous(QUOTAS, key(of), T0 + 30 * DAY), 1);
             }
-            assert!((0..50).all(|of| table.read(LOGINS, key(of), flood_ns).used == 4));
+            assert!((0..50).all(|of| table.read(LOGINS, key(of), flood_at).used == 4));
             assert_eq!(table.losses_at(QUOTAS, T0), []);
-            assert!(table.losses_at(ADDRESSES, flood_ns).contains(&Loss::Here));
+            assert!(table.losses_at(ADDRESSES, flood_at).contains(&Loss::Here));
         }
     }
 

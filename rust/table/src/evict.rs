@@ -30,7 +30,7 @@ use crate::types::FailOpen;
 use crate::word::{Spot, index};
 use crate::worth::{RANK_EXHAUSTED, Worth};
 use gabion_admit::period::DAY_NS;
-use gabion_rule::Key;
+use gabion_rule::{ClusterTime, Key};
 
 /// On whose behalf a row is claimed.
 #[derive(Clone, Copy, Debug)]
@@ -125,20 +125,20 @@ impl<M: Mem> Table<M> {
         sub: &Sub,
         lookup: &Lookup,
         key: Key,
-        now_ns: u64,
+        now: ClusterTime,
         who: Claimant,
     ) -> Result<Choice<'_>, FailOpen> {
         // A rule at its cap gives up a row first, even if the sets have free lines.
         if sub.cap.is_some_and(|cap| self.held(sub) >= cap)
-            && let Some(victim) = self.least_of_rule(sub, lookup, key, now_ns)
+            && let Some(victim) = self.least_of_rule(sub, lookup, key, now)
         {
-            self.permit(sub, lookup, victim.cost, who, now_ns)?;
-            if !self.evict(sub, victim.evictee, now_ns) {
+            self.permit(sub, lookup, victim.cost, who, now)?;
+            if !self.evict(sub, victim.evictee, now) {
                 return Ok(Choice::Again);
             }
         }
         if self.fills_front(sub) {
-            match self.survey(sub, lookup.front, lookup, key, now_ns) {
+            match self.survey(sub, lookup.front, lookup, key, now) {
                 Ok(front) if front.has_fewer_than(FIRST_SET_FILL_WAYS, sub) => {
                     return Ok(Choice::Row(front.cheapest));
                 }
@@ -154,14 +154,14 @@ impl<M: Mem> Table<M> {
         } else {
             FIRST_SET_FILL_WAYS
         };
-        if matches!(who, Claimant::Spare) && self.looks_crowded(sub, lookup, now_ns) {
+        if matches!(who, Claimant::Spare) && self.looks_crowded(sub, lookup, now) {
             return Err(FailOpen::TableFull);
         }
         let mut best: Option<SetScan<'_>> = None;
         let sets = lookup.distinct().iter().copied();
         // One key in four also tries the front last, which is enough to fill the front.
         for set in sets.chain(lookup.front_as_last_choice(sub)) {
-            let found = match self.survey(sub, set, lookup, key, now_ns) {
+            let found = match self.survey(sub, set, lookup, key, now) {
                 Ok(found) => found,
                 Err(ours) => return Ok(Choice::Ours(ours)),
             };
@@ -179,13 +179,13 @@ impl<M: Mem> Table<M> {
             return Err(FailOpen::TableFull);
         }
         let victim = best.cheapest;
-        self.permit(sub, lookup, victim.cost, who, now_ns)?;
+        self.permit(sub, lookup, victim.cost, who, now)?;
         Ok(Choice::Row(victim))
     }
 
     /// Whether a sample suggests that neither set has capacity to spare. In a large table that is
     /// mostly full, this saves reading all their rows for a total that does not need one.
-    fn looks_crowded(&self, sub: &Sub, lookup: &Lookup, now_ns: u64) -> bool {
+    fn looks_crowded(&self, sub: &Sub, lookup: &Lookup, now: ClusterTime) -> bool {
         let pool = &sub.pool;
         // "Mostly full" means that over two thirds of the lines have a row.
         // The sample is used only for a pool that exceeds the CPU caches, with rows of one length.
@@ -202,10 +202,7 @@ impl<M: Mem> Table<M> {
         for way in [last_way, index(lookup.fp() >> 1) % last_way] {
             for set in lookup.sets {
                 let is_taken = self.was_used(pool, set, way)
-                    && self
-                        .appraise_row(sub, pool.line_index(set, way), now_ns)
-                        .cost
-                        > Cost::Expired;
+                    && self.appraise_row(sub, pool.line_index(set, way), now).cost > Cost::Expired;
                 if !is_taken {
                     return false;
                 }
@@ -221,7 +218,7 @@ impl<M: Mem> Table<M> {
         lookup: &Lookup,
         cost: Cost,
         who: Claimant,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Result<(), FailOpen> {
         match (cost, who) {
             (Cost::Forbidden, _)
@@ -230,7 +227,7 @@ impl<M: Mem> Table<M> {
             (Cost::OwnUnused(_) | Cost::Own(_), Claimant::Request { hits, limit })
                 if hits.saturating_mul(DOORKEEPER_SHARE) < limit =>
             {
-                if self.seen_recently(sub, lookup, now_ns) {
+                if self.seen_recently(sub, lookup, now) {
                     Ok(())
                 } else {
                     Err(FailOpen::Doorkeeper)
@@ -252,7 +249,7 @@ impl<M: Mem> Table<M> {
         set: usize,
         lookup: &Lookup,
         key: Key,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Result<SetScan<'_>, Spot> {
         let pool = &sub.pool;
         for way in (0..pool.ways).filter(|&way| self.was_used(pool, set, way)) {
@@ -260,7 +257,7 @@ impl<M: Mem> Table<M> {
         }
         let former = self.first_tagged(sub, set, lookup.fp_twice);
         let mut cheapest =
-            self.appraise_for(sub, pool.line_index(set, sub.nth_way(0)), key, now_ns)?;
+            self.appraise_for(sub, pool.line_index(set, sub.nth_way(0)), key, now)?;
         let mut occupied = usize::from(cheapest.cost > Cost::Expired);
         for n in 1..pool.ways {
             let way = sub.nth_way(n);
@@ -269,7 +266,7 @@ impl<M: Mem> Table<M> {
                 continue;
             }
             let line_index = pool.line_index(set, way);
-            let victim = self.appraise_for(sub, line_index, key, now_ns)?;
+            let victim = self.appraise_for(sub, line_index, key, now)?;
             let taken = victim.cost > Cost::Expired;
             occupied += usize::from(taken);
             // Among occupied lines of equal cost the last wins, and among free lines the first.
@@ -289,9 +286,9 @@ impl<M: Mem> Table<M> {
         sub: &Sub,
         line_index: usize,
         key: Key,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Result<Victim<'_>, Spot> {
-        let victim = self.appraise_row(sub, line_index, now_ns);
+        let victim = self.appraise_row(sub, line_index, now);
         match victim.evictee {
             Evictee::Row(row, _) if row.sub.rule == sub.rule && row.key == key => Err(row.spot),
             _ => Ok(victim),
@@ -299,8 +296,8 @@ impl<M: Mem> Table<M> {
     }
 
     /// The first line of a row of `sub` at `line_index`, with the cost of its most valuable line.
-    fn appraise_row(&self, sub: &Sub, line_index: usize, now_ns: u64) -> Victim<'_> {
-        let mut first = self.appraise(sub, self.spot(&sub.pool, line_index), now_ns);
+    fn appraise_row(&self, sub: &Sub, line_index: usize, now: ClusterTime) -> Victim<'_> {
+        let mut first = self.appraise(sub, self.spot(&sub.pool, line_index), now);
         let mut last = first;
         // Visit each further occupant of the lines that the new row would cover.
         while first.cost != Cost::Forbidden {
@@ -311,14 +308,14 @@ impl<M: Mem> Table<M> {
             if next >= line_index + sub.lines {
                 break;
             }
-            last = self.appraise(sub, self.spot(&sub.pool, next), now_ns);
+            last = self.appraise(sub, self.spot(&sub.pool, next), now);
             first.cost = first.cost.max(last.cost);
         }
         first
     }
 
     /// The cost to `sub` of taking one line. The line is read again if it was reused meanwhile.
-    pub(crate) fn appraise(&self, sub: &Sub, mut line: Spot, now_ns: u64) -> Victim<'_> {
+    pub(crate) fn appraise(&self, sub: &Sub, mut line: Spot, now: ClusterTime) -> Victim<'_> {
         let mut occupant = self.occupant(&sub.pool, line);
         if matches!(occupant, Occupant::Changed) {
             line = self.spot(&sub.pool, line.line_index);
@@ -326,11 +323,11 @@ impl<M: Mem> Table<M> {
         }
         let (evictee, cost) = match occupant {
             Occupant::Nobody => (Evictee::Nobody, Cost::Nothing),
-            Occupant::Claim(spot) if self.is_stale_claim(spot.head, now_ns) => {
+            Occupant::Claim(spot) if self.is_stale_claim(spot.head, now) => {
                 (Evictee::Claim(spot), Cost::Expired)
             }
             Occupant::Claim(_) | Occupant::Changed => (Evictee::Nobody, Cost::Forbidden),
-            Occupant::Live(row) => self.price(sub, row, now_ns),
+            Occupant::Live(row) => self.price(sub, row, now),
         };
         Victim {
             line,
@@ -340,11 +337,11 @@ impl<M: Mem> Table<M> {
     }
 
     /// The cost to `sub` of evicting a live row.
-    fn price<'t>(&self, sub: &Sub, row: Row<'t>, now_ns: u64) -> (Evictee<'t>, Cost) {
-        let worth = self.worth(row.sub, row.sub.format, row.spot, now_ns);
+    fn price<'t>(&self, sub: &Sub, row: Row<'t>, now: ClusterTime) -> (Evictee<'t>, Cost) {
+        let worth = self.worth(row.sub, row.sub.format, row.spot, now);
         let line_index = row.spot.line_index;
         let cost = if worth.dead && !has_previous_quota(row.sub, &worth) {
-            if worth.is_spent() && self.can_free(row.sub, row.spot, now_ns) {
+            if worth.is_spent() && self.can_free(row.sub, row.spot, now) {
                 Cost::Nothing
             } else {
                 Cost::Expired
@@ -352,14 +349,14 @@ impl<M: Mem> Table<M> {
         } else if worth.dead && row.sub.rule == sub.rule && sub.plan.epoch_ns() < DAY_NS {
             Cost::Previous
         } else if row.sub.rule == sub.rule || self.mem.planted(Fault::EvictsAnyRule) {
-            let rank = self.rank(row.sub, &worth, line_index, now_ns);
+            let rank = self.rank(row.sub, &worth, line_index, now);
             if worth.has_few_hits() {
                 Cost::OwnUnused(rank)
             } else {
                 Cost::Own(rank)
             }
         } else if let Some(weight) = self.weight(sub, row.sub, &worth) {
-            let rank = self.rank(row.sub, &worth, line_index, now_ns);
+            let rank = self.rank(row.sub, &worth, line_index, now);
             if self.is_spared(sub, row.sub, &worth) {
                 Cost::Spared(Reverse(weight), rank)
             } else {
@@ -377,7 +374,7 @@ impl<M: Mem> Table<M> {
         sub: &'t Sub,
         lookup: &Lookup,
         key: Key,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Victim<'t>> {
         // A capped rule has about 3 rows in each of its sets, so 32 sets give a sample of 96.
         let looks = sub.sets.min(CAPPED_SAMPLE_ROWS / CAPPED_ROWS_PER_SET);
@@ -390,7 +387,7 @@ impl<M: Mem> Table<M> {
         let mut least: Option<Victim<'t>> = None;
         for (_, row) in (0..CAPPED_SAMPLE_ROWS).zip(rows) {
             let line = row.spot;
-            let (evictee, cost) = self.price(sub, row, now_ns);
+            let (evictee, cost) = self.price(sub, row, now);
             if least.is_none_or(|least| cost <= least.cost) {
                 least = Some(Victim {
                     line,
@@ -407,9 +404,9 @@ impl<M: Mem> Table<M> {
 
     /// The doorkeeper: whether the key was seen in this epoch or the last. Records it if not. Each
     /// set has two entries of `fp24 | epoch8`, the newer in the low half.
-    fn seen_recently(&self, sub: &Sub, lookup: &Lookup, now_ns: u64) -> bool {
+    fn seen_recently(&self, sub: &Sub, lookup: &Lookup, now: ClusterTime) -> bool {
         let at = sub.pool.recent + lookup.sets[0];
-        let epoch = sub.plan.epoch_of(now_ns) & 0xff;
+        let epoch = sub.plan.epoch_of(now) & 0xff;
         let old = self.mem.load(at);
         if is_recent_entry(old & 0xffff_ffff, lookup.fp(), epoch)
             || is_recent_entry(old >> 32, lookup.fp(), epoch)

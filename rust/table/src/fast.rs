@@ -18,7 +18,7 @@ use crate::word::{
     tat_ahead, with_tat,
 };
 use gabion_admit::{GcraPlan, Outcome, Reading, Verdict, WindowPlan};
-use gabion_rule::{Key, Mode};
+use gabion_rule::{ClusterTime, Key, Mode};
 
 /// The most charges that [`Table::decide_few`] takes.
 pub(crate) const FEW: usize = 8;
@@ -62,14 +62,21 @@ fn insert_sorted(ranks: &mut [u64], mut rank: u64) {
 
 /// The reading and the head of a token bucket's row after a charge, if that fits.
 #[inline(always)]
-fn fit_bucket(plan: &GcraPlan, spot: Spot, charge: &Charge, now_ns: u64) -> Option<(Reading, u64)> {
-    let now = plan.ticks(now_ns);
+fn fit_bucket(
+    plan: &GcraPlan,
+    spot: Spot,
+    charge: &Charge,
+    now: ClusterTime,
+) -> Option<(Reading, u64)> {
+    let now_ticks = plan.ticks(now);
     // A charge's own limit can only lower the burst, so `u32::MAX` leaves the plan as it is.
     let view = plan.with_burst(charge.limit.unwrap_or(u32::MAX));
     // The debt is the time until the bucket is full again, in the plan's unit of time (ticks).
-    let debt = tat_ahead(spot.head & TAT_MASK, now).max(0).unsigned_abs();
+    let debt = tat_ahead(spot.head & TAT_MASK, now_ticks)
+        .max(0)
+        .unsigned_abs();
     let after = view.admit(debt, charge.hits).ok()?;
-    let head = with_tat(spot.head, now.wrapping_add(after));
+    let head = with_tat(spot.head, now_ticks.wrapping_add(after));
     Some((view.reading(after), head))
 }
 
@@ -81,14 +88,14 @@ impl<M: Mem> Table<M> {
         &self,
         sub: &Sub,
         charge: &mut Charge,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Outcome> {
         let plan = sub.fast.as_ref()?;
         // Constant formats, so that shifts are constants.
         if plan.limit < NARROW_LIMIT {
-            self.decide_fixed(sub, plan, NARROW, charge, now_ns)
+            self.decide_fixed(sub, plan, NARROW, charge, now)
         } else {
-            self.decide_fixed(sub, plan, WIDE, charge, now_ns)
+            self.decide_fixed(sub, plan, WIDE, charge, now)
         }
     }
 
@@ -101,7 +108,7 @@ impl<M: Mem> Table<M> {
         plan: &WindowPlan,
         fmt: HeadFormat,
         charge: &mut Charge,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Outcome> {
         if charge.hits == 0 {
             return None;
@@ -111,7 +118,7 @@ impl<M: Mem> Table<M> {
             epoch,
             into_ns,
             before,
-        } = self.read_window(sub, plan, fmt, spot, now_ns)?;
+        } = self.read_window(sub, plan, fmt, spot, now)?;
         let Spot { line_index, head } = spot;
         let hits = u64::from(charge.hits);
         let used = before + hits;
@@ -155,7 +162,7 @@ impl<M: Mem> Table<M> {
     pub(crate) fn decide_few(
         &self,
         charges: &mut [Charge],
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Result<(), Decision>> {
         if charges.len() > FEW {
             return None;
@@ -172,7 +179,7 @@ impl<M: Mem> Table<M> {
                 return None;
             }
             rules |= bit;
-            fits[i] = Some(self.fit(self.sub(charge.rule)?, charge, now_ns)?);
+            fits[i] = Some(self.fit(self.sub(charge.rule)?, charge, now)?);
             // Nothing is merged here, so each charge stands for its own hits.
             charge.merged = Some(charge.hits);
             // Least remaining quota first: charge 2 with 5 remaining has the rank 0x0502.
@@ -188,9 +195,9 @@ impl<M: Mem> Table<M> {
             let (Some(fit), Some(charge)) = (fits[at], charges.get_mut(at)) else {
                 continue;
             };
-            if self.commit(fit, charge.hits, now_ns).is_none() {
+            if self.commit(fit, charge.hits, now).is_none() {
                 cold_path();
-                if self.retry(fit.sub, charge, now_ns) == Outcome::Denied {
+                if self.retry(fit.sub, charge, now) == Outcome::Denied {
                     return Some(Err(self.lost_race(charge.tag, reserved)));
                 }
                 // The charge got no row and was admitted uncounted, so it reserved nothing.
@@ -205,22 +212,22 @@ impl<M: Mem> Table<M> {
 
     /// Admits one enforced charge, or charges nothing.
     #[inline(always)]
-    pub(crate) fn admit_one(&self, sub: &Sub, charge: &mut Charge, now_ns: u64) -> Option<()> {
-        let fit = self.fit(sub, charge, now_ns)?;
-        self.commit(fit, charge.hits, now_ns)
+    pub(crate) fn admit_one(&self, sub: &Sub, charge: &mut Charge, now: ClusterTime) -> Option<()> {
+        let fit = self.fit(sub, charge, now)?;
+        self.commit(fit, charge.hits, now)
     }
 
     /// Gives a charge its verdict if it fits, without charging it. A charge that only reads (0
     /// hits) or only checks hits (a peek) is left to the general path.
     #[inline(always)]
-    fn fit<'t>(&self, sub: &'t Sub, charge: &mut Charge, now_ns: u64) -> Option<Fit<'t>> {
+    fn fit<'t>(&self, sub: &'t Sub, charge: &mut Charge, now: ClusterTime) -> Option<Fit<'t>> {
         if charge.hits == 0 || charge.peek > 0 {
             return None;
         }
         let spot = self.probe_live(sub, charge.key)?;
         let (reading, head) = match &sub.fast {
-            Some(plan) => self.fit_window(sub, plan, spot, charge, now_ns)?,
-            None => fit_bucket(sub.gcra()?, spot, charge, now_ns)?,
+            Some(plan) => self.fit_window(sub, plan, spot, charge, now)?,
+            None => fit_bucket(sub.gcra()?, spot, charge, now)?,
         };
         charge.verdict = Verdict::allowed(reading);
         charge.fail_open = None;
@@ -229,10 +236,10 @@ impl<M: Mem> Table<M> {
 
     /// Installs the head that `fit` computed. `None` if another worker has changed the head.
     #[inline(always)]
-    fn commit(&self, fit: Fit<'_>, hits: u32, now_ns: u64) -> Option<()> {
+    fn commit(&self, fit: Fit<'_>, hits: u32, now: ClusterTime) -> Option<()> {
         let Fit { sub, spot, head } = fit;
         match sub.gcra() {
-            Some(plan) => self.commit_bucket(fit, plan, hits, now_ns)?,
+            Some(plan) => self.commit_bucket(fit, plan, hits, now)?,
             None => {
                 let base = sub.pool.rows + spot.line_index * LINE;
                 self.mem.cas(base + HEAD, spot.head, head).ok()?;
@@ -250,7 +257,7 @@ impl<M: Mem> Table<M> {
         plan: &WindowPlan,
         spot: Spot,
         charge: &Charge,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<(Reading, u64)> {
         let hits = u64::from(charge.hits);
         let fmt = if plan.limit < NARROW_LIMIT {
@@ -258,7 +265,7 @@ impl<M: Mem> Table<M> {
         } else {
             WIDE
         };
-        let probe = self.read_window(sub, plan, fmt, spot, now_ns)?;
+        let probe = self.read_window(sub, plan, fmt, spot, now)?;
         let limit = charge.limit.unwrap_or(plan.limit);
         let used = probe.before + hits;
         // The head's format may not hold more than the plan's limit.
@@ -272,9 +279,9 @@ impl<M: Mem> Table<M> {
     /// Charges by the general path, after another worker changed the head first.
     #[cold]
     #[inline(never)]
-    fn retry(&self, sub: &Sub, charge: &mut Charge, now_ns: u64) -> Outcome {
+    fn retry(&self, sub: &Sub, charge: &mut Charge, now: ClusterTime) -> Outcome {
         let op = charge.op(charge.hits, Act::Enforce);
-        let (verdict, fail_open) = self.charge(sub, charge.key, op, None, now_ns);
+        let (verdict, fail_open) = self.charge(sub, charge.key, op, None, now);
         charge.verdict = verdict;
         charge.fail_open = fail_open;
         verdict.outcome
@@ -287,9 +294,15 @@ impl<M: Mem> Table<M> {
     /// recorded before the head changes, so that the gossip thread never sees a debt without its
     /// interval.
     #[inline(always)]
-    fn commit_bucket(&self, fit: Fit<'_>, plan: &GcraPlan, hits: u32, now_ns: u64) -> Option<()> {
+    fn commit_bucket(
+        &self,
+        fit: Fit<'_>,
+        plan: &GcraPlan,
+        hits: u32,
+        now: ClusterTime,
+    ) -> Option<()> {
         let Fit { sub, spot, head } = fit;
-        let (interval, _) = plan.split(now_ns);
+        let (interval, _) = plan.split(now);
         if self.mem.planted(Fault::MarkBeforeReserve) {
             self.mark_dirty(spot.line_index);
         }
@@ -304,12 +317,12 @@ impl<M: Mem> Table<M> {
         // the count only needs an addition. `add_local` handles every other case.
         let continues = own >> 32 == current && added >> 32 == current && tagged_count(own) > 0;
         if !continues {
-            self.note_first_hit(sub, plan, spot, now_ns);
+            self.note_first_hit(sub, plan, spot, now);
         }
         self.mem.cas(base + HEAD, spot.head, head).ok()?;
         // The successful CAS of the head shows that `own` is of this generation. spec: adm-24
         if !continues || self.mem.cas(base + RING + parity, own, added).is_err() {
-            self.add_local(sub, plan, NARROW, spot, hits, now_ns);
+            self.add_local(sub, plan, NARROW, spot, hits, now);
         }
         Some(())
     }
@@ -377,10 +390,10 @@ impl<M: Mem> Table<M> {
         plan: &WindowPlan,
         fmt: HeadFormat,
         Spot { line_index, head }: Spot,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Probe> {
         let base = sub.pool.rows + line_index * LINE;
-        let (epoch, into_ns) = plan.split_evenly(now_ns);
+        let (epoch, into_ns) = plan.split_evenly(now);
         if !fmt.is_live_in(head, epoch) {
             return None;
         }

@@ -1,10 +1,8 @@
-//! Exports and removes one key's counts.
-//!
-//! Replicated counts only grow, so a reset cannot be applied by subtraction. The driver instead
-//! exports the key's local counts, frees its row, and rebuilds the row from the replicated counts
-//! that remain. It does the same when the member takes a new incarnation.
+//! Exports and removes one key's counts. Replicated counts only grow, so a reset cannot subtract.
+//! The driver instead exports the key's local counts, frees its row, and rebuilds the row from the
+//! replicated counts that remain. It does the same when the member takes a new incarnation.
 
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, RuleIdx};
 
 use crate::Table;
 use crate::layout::{AT_REBUILDS, Sub};
@@ -31,16 +29,16 @@ impl<M: Mem> Table<M> {
         &self,
         rule: RuleIdx,
         key: Key,
-        now_ns: u64,
+        now: ClusterTime,
         f: &mut dyn FnMut(DirtyRow),
     ) -> Option<u64> {
         let sub = self.sub(rule)?;
         let lookup = Lookup::of(sub, key);
-        let live = self.find_live(sub, &lookup, key, now_ns);
+        let live = self.find_live(sub, &lookup, key, now);
         // A row that is still being claimed is not live, but is the key's row.
         let spot = live.or_else(|| self.find(sub, sub.format, &lookup, key))?;
-        self.export(spot.line_index, now_ns, f);
-        Some(self.read(rule, key, now_ns).used)
+        self.export(spot.line_index, now, f);
+        Some(self.read(rule, key, now).used)
     }
 
     /// The rising number that the driver gave its last rebuild of reset keys.
@@ -125,7 +123,8 @@ mod tests {
         let table = Table::private(1 << 20, &[fixed(1, 50, 3_600 * S)]).unwrap();
         // Each thread forgets the key periodically, while the others keep deciding.
         let decide = &|thread: usize| {
-            let (mut admitted, mut forgotten) = (0, 0);
+            let mut admitted = 0;
+            let mut forgotten = 0;
             for i in 0..20_000 {
                 let outcome = one(&table, 0, 7, 1, T0).verdict.outcome;
                 admitted += usize::from(outcome == Outcome::Allowed);

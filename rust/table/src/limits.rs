@@ -14,14 +14,14 @@ pub const RULES_MAX: usize = u16::MAX as usize;
 pub const WAYS: usize = 16;
 
 /// The most sets in a pool, so that line numbers fit in 32 bits.
-pub const SETS_MAX: u64 = 1 << 27;
+pub(crate) const SETS_MAX: u64 = 1 << 27;
 
 /// A rule may hold this percentage of its declared cardinality in rows, so that two sets of sixteen
 /// ways rarely overflow.
-pub const ROWS_PERCENT: u64 = 125;
+pub(crate) const ROWS_PERCENT: u64 = 125;
 
 /// A new key considers its second set only when the first has this many rows, per 16 ways.
-pub const FIRST_SET_FILL_WAYS: usize = 12;
+pub(crate) const FIRST_SET_FILL_WAYS: usize = 12;
 
 /// The same for capped rules, and where rows differ in length: both need evenly filled sets.
 pub(crate) const FIRST_SET_FILL_WAYS_MIXED: usize = 3;
@@ -50,14 +50,14 @@ pub(crate) const HOARDING_PERCENT: u64 = 82;
 pub const OPEN_LIMIT: u32 = u32::MAX;
 
 /// A claim that is older than this was abandoned by a killed or stopped worker.
-pub const CLAIM_STALE_NS: u64 = 2_000_000_000;
+pub(crate) const CLAIM_STALE_NS: u64 = 2_000_000_000;
 
 /// A claim records its start time in the row's head, in units of 2^20 ns (about a millisecond).
-pub const STAMP_SHIFT: u32 = 20;
+pub(crate) const STAMP_SHIFT: u32 = 20;
 
 /// Attempts to get a row before the hits are admitted uncounted. An attempt fails only when another
 /// worker makes progress. It also bounds the table's other retries after a lost race.
-pub const CLAIM_ATTEMPTS_MAX: usize = 64;
+pub(crate) const CLAIM_ATTEMPTS_MAX: usize = 64;
 
 /// A head that is ahead of now by at most this many epochs still counts, even if that is longer
 /// than `HEAD_AHEAD_NS`.
@@ -69,18 +69,18 @@ pub const HEAD_AHEAD_NS: u64 = 2_000_000_000;
 
 /// A window accepts remote totals up to this many epochs ahead of now, from peers whose clocks are
 /// ahead.
-pub const REMOTE_AHEAD_EPOCHS_MAX: i64 = 2;
+pub(crate) const REMOTE_AHEAD_EPOCHS_MAX: i64 = 2;
 
 /// Remote totals are accepted for this many epochs after they stop counting.
-pub const REMOTE_GRACE_EPOCHS: i64 = 1;
+pub(crate) const REMOTE_GRACE_EPOCHS: i64 = 1;
 
 /// A new key normally evicts a row of its own rule only on its second request (the doorkeeper). A
 /// request of at least limit / this many hits does so at once.
-pub const DOORKEEPER_SHARE: u32 = 8;
+pub(crate) const DOORKEEPER_SHARE: u32 = 8;
 
 /// When the gossip thread collects a changed row's count, it also gets the closed buckets of this
 /// much time before the head's epoch, and at least one. Those may have closed since it last looked.
-pub const EXPORT_LOOKBACK_NS: u64 = 25_000_000;
+pub(crate) const EXPORT_LOOKBACK_NS: u64 = 25_000_000;
 
 /// Allowance for clock skew: a rule with `pace: strict` admits only in windows that begin at least
 /// this long after its counters were created. The member's hits in earlier windows are unknown.
@@ -90,7 +90,7 @@ pub const CLOCK_SLACK_NS: u64 = 250_000_000;
 pub const CHARGES_MAX: usize = 255;
 
 /// Later times (after the year 2262) are treated as a broken clock.
-pub const NOW_MAX_NS: u64 = 1 << 63;
+pub(crate) const NOW_MAX_NS: u64 = 1 << 63;
 
 /// A word further than this many epochs from now is cleared by the *scrub*, the periodic scan of
 /// the table. Words store 22 bits of their epoch, and an old word would look current again once
@@ -99,4 +99,4 @@ pub const SCRUB_AGE_EPOCHS: i64 = 1 << 20;
 
 /// Rows that a migration, which copies the counts to a new table at a reload, visits between two
 /// pauses.
-pub const CARRY_ROWS_PER_PAUSE: usize = 256;
+pub(crate) const CARRY_ROWS_PER_PAUSE: usize = 256;

@@ -5,7 +5,7 @@
 //! `epoch` is the latest with such a loss, and `before` is set if the epoch before had one too.
 
 use gabion_admit::period::{self, Periods};
-use gabion_rule::RuleIdx;
+use gabion_rule::{ClusterTime, RuleIdx};
 
 use crate::Table;
 use crate::layout::{AT_LOSSES, HEADER_WORDS, Sub};
@@ -63,21 +63,21 @@ fn with_epoch(word: u64, name: u64, epoch: u64) -> u64 {
 
 impl<M: Mem> Table<M> {
     /// Records that a rule lacks counts of an epoch.
-    pub fn note_loss(&self, rule: RuleIdx, loss: Loss, epoch: u64, now_ns: u64) {
+    pub fn note_loss(&self, rule: RuleIdx, loss: Loss, epoch: u64, now: ClusterTime) {
         if let Some(sub) = self.sub(rule) {
-            self.note_loss_in(sub, loss, epoch, now_ns);
+            self.note_loss_in(sub, loss, epoch, now);
         }
     }
 
-    /// Records a loss in the epoch of `now_ns`.
+    /// Records a loss in the epoch of `now`.
     #[cold]
-    pub(crate) fn note_loss_now(&self, sub: &Sub, loss: Loss, now_ns: u64) {
-        self.note_loss_in(sub, loss, sub.plan.epoch_of(now_ns), now_ns);
+    pub(crate) fn note_loss_now(&self, sub: &Sub, loss: Loss, now: ClusterTime) {
+        self.note_loss_in(sub, loss, sub.plan.epoch_of(now), now);
     }
 
     /// Updates the record of this rule and kind, or takes the first free one. Records are never
     /// freed, so they have no gaps, and two workers cannot create the same record twice.
-    pub(crate) fn note_loss_in(&self, sub: &Sub, loss: Loss, epoch: u64, now_ns: u64) {
+    pub(crate) fn note_loss_in(&self, sub: &Sub, loss: Loss, epoch: u64, now: ClusterTime) {
         // Very short windows are gone too soon to be exported.
         if period::length_ns(&sub.plan) < period::SHORTEST_NS {
             return;
@@ -97,9 +97,14 @@ impl<M: Mem> Table<M> {
             }
         }
         // All records are taken. The time is written at most every 2 s, and readers allow for that.
-        if now_ns > self.mem.load(AT_OTHERS).saturating_add(period::SHORTEST_NS) {
-            self.mem.swap(AT_OTHERS, now_ns);
+        if now > self.latest_other_loss().saturating_add(period::SHORTEST_NS) {
+            self.mem.swap(AT_OTHERS, now.as_nanos());
         }
+    }
+
+    /// The time in [`AT_OTHERS`]; zero if every loss has found a record.
+    fn latest_other_loss(&self) -> ClusterTime {
+        ClusterTime::from_nanos(self.mem.load(AT_OTHERS))
     }
 
     /// Calls `f` with the rule, the kind and the epoch of each recorded loss.
@@ -115,19 +120,19 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Why a rule may lack counts that apply at `at_ns`, which is now or in the previous period.
-    pub fn losses_at(&self, rule: RuleIdx, at_ns: u64) -> Vec<Loss> {
+    /// Why a rule may lack counts that apply at `at`, which is now or in the previous period.
+    pub fn losses_at(&self, rule: RuleIdx, at: ClusterTime) -> Vec<Loss> {
         let Some(Sub { plan, .. }) = self.sub(rule) else {
             return Vec::new();
         };
-        let last = plan.epoch_of(at_ns);
+        let last = plan.epoch_of(at);
         // A fixed window counts from the start of its period. A sliding window or a token bucket is
-        // affected by losses up to its whole length before `at_ns`.
-        let since_ns = match Periods::of(plan) {
-            Some(periods) => periods.span_ns(last).start,
-            None => at_ns.saturating_sub(period::length_ns(plan)),
+        // affected by losses up to its whole length before `at`.
+        let since = match Periods::of(plan) {
+            Some(periods) => periods.span(last).start,
+            None => at.saturating_sub(period::length_ns(plan)),
         };
-        let epochs = plan.epoch_of(since_ns)..=last;
+        let epochs = plan.epoch_of(since)..=last;
         let mut found = Vec::new();
         self.each_loss(&mut |loss_rule, loss, epoch| {
             if loss_rule == rule && epochs.contains(&epoch) && !found.contains(&loss) {
@@ -136,8 +141,11 @@ impl<M: Mem> Table<M> {
         });
         // The last word names neither rule nor kind, so its loss may be any rule's. Its time can be
         // up to 2 s earlier than the latest loss.
-        let other_ns = self.mem.load(AT_OTHERS);
-        if found.is_empty() && other_ns > 0 && other_ns + period::SHORTEST_NS >= since_ns {
+        let other_at = self.latest_other_loss();
+        if found.is_empty()
+            && other_at > ClusterTime::ZERO
+            && other_at + period::SHORTEST_NS >= since
+        {
             found.push(Loss::Here);
         }
         found
@@ -146,15 +154,15 @@ impl<M: Mem> Table<M> {
     /// Copies the records from `old`, the table that this one replaces at a reload, for the rules
     /// that it inherits. Their indexes may differ in the two tables.
     pub(crate) fn inherit_losses(&self, old: &Table<M>) {
-        let other_ns = old.mem.load(AT_OTHERS);
+        let other_at = old.latest_other_loss();
         old.each_loss(&mut |rule, loss, epoch| {
             let mut subs = self.layout.subs.iter();
             if let Some(sub) = subs.find(|sub| sub.inherits_from == Some(rule)) {
-                self.note_loss_in(sub, loss, epoch, other_ns);
+                self.note_loss_in(sub, loss, epoch, other_at);
             }
         });
-        if other_ns > 0 {
-            self.mem.swap(AT_OTHERS, other_ns);
+        if other_at > ClusterTime::ZERO {
+            self.mem.swap(AT_OTHERS, other_at.as_nanos());
         }
     }
 }
@@ -168,12 +176,12 @@ mod tests {
     fn a_loss_is_known_for_its_own_rule_and_period() {
         let rules = Vec::from_iter((1..=40).map(|id| fixed(id, 10, 60 * S)));
         let table = Table::private(1 << 20, &rules).unwrap();
-        let now = T0 / (60 * S);
-        table.note_loss(0, Loss::Here, now, T0);
-        table.note_loss(1, Loss::Reset, now - 1, T0);
-        table.note_loss(2, Loss::Everywhere, now, T0);
-        table.note_loss(2, Loss::Everywhere, now - 1, T0);
-        let at = |at_ns| [0, 1, 2, 3].map(|rule| table.losses_at(rule, at_ns));
+        let epoch = T0.as_nanos() / (60 * S);
+        table.note_loss(0, Loss::Here, epoch, T0);
+        table.note_loss(1, Loss::Reset, epoch - 1, T0);
+        table.note_loss(2, Loss::Everywhere, epoch, T0);
+        table.note_loss(2, Loss::Everywhere, epoch - 1, T0);
+        let at = |time| [0, 1, 2, 3].map(|rule| table.losses_at(rule, time));
         let none = Vec::new;
         let everywhere = || vec![Loss::Everywhere];
         assert_eq!(at(T0), [vec![Loss::Here], none(), everywhere(), none()]);
@@ -181,7 +189,7 @@ mod tests {
         assert_eq!(before, [none(), vec![Loss::Reset], everywhere(), none()]);
         assert_eq!(at(T0 + 60 * S), [none(), none(), none(), none()]);
         for rule in 4..40 {
-            table.note_loss(rule, Loss::Here, now, T0);
+            table.note_loss(rule, Loss::Here, epoch, T0);
         }
         assert_eq!(table.losses_at(39, T0), [Loss::Here], "beyond the words");
         assert_eq!(table.losses_at(39, T0 + 120 * S), []);

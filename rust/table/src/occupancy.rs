@@ -1,10 +1,8 @@
-//! Counts and lists the keys of a rule, for status, metrics and the admin API.
-//!
-//! A large table is too slow to scan, so each function extrapolates from evenly spread sets. Keys
-//! are hashed over the sets, which makes that a fair sample. Expired rows stay until they are
-//! reused, so a rule's row count alone would be too high.
+//! Counts and lists the keys of a rule. A large table is too slow to scan, so each function samples
+//! evenly spread sets, which is fair because keys are hashed over the sets. A rule's row count
+//! alone would be too high, since expired rows stay until they are reused.
 
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, RuleIdx};
 
 use crate::Table;
 use crate::layout::Sub;
@@ -16,20 +14,20 @@ impl<M: Mem> Table<M> {
     /// Counts a rule's unexpired rows in a sample of evenly spread sets: at most `rows_max` rows,
     /// but at least one set. Exact when [`Occupancy::looked_at`] is the rule's capacity. All zero
     /// for an unknown rule.
-    pub fn occupancy(&self, rule: RuleIdx, now_ns: u64, rows_max: u64) -> Occupancy {
+    pub fn occupancy(&self, rule: RuleIdx, now: ClusterTime, rows_max: u64) -> Occupancy {
         let Some(sub) = self.sub(rule) else {
             return Occupancy::default();
         };
-        let (occupancy, _) = self.sample(sub, now_ns, rows_max);
+        let (occupancy, _) = self.sample(sub, now, rows_max);
         occupancy
     }
 
     /// Estimates a rule's unexpired keys from its row count and the share of expired rows among at
     /// most `rows_max` lines. Unlike [`Occupancy::estimate`], it falls back to the row count when
     /// the sample has none of the rule's rows, as with few keys in a large table.
-    pub fn live_keys(&self, rule: RuleIdx, now_ns: u64, rows_max: u64) -> u64 {
+    pub fn live_keys(&self, rule: RuleIdx, now: ClusterTime, rows_max: u64) -> u64 {
         let Some(sub) = self.sub(rule) else { return 0 };
-        let (found, rows) = self.sample(sub, now_ns, rows_max);
+        let (found, rows) = self.sample(sub, now, rows_max);
         // A sample of everything is exact already.
         if found.looked_at == sub.capacity() {
             return found.estimate(sub.capacity());
@@ -49,12 +47,12 @@ impl<M: Mem> Table<M> {
     }
 
     /// The rule's occupancy, and how many of its rows were seen, expired ones included.
-    fn sample(&self, sub: &Sub, now_ns: u64, rows_max: u64) -> (Occupancy, u64) {
+    fn sample(&self, sub: &Sub, now: ClusterTime, rows_max: u64) -> (Occupancy, u64) {
         let mut live = 0;
         let mut rows = 0;
         let looked_at = self.each_row(sub, rows_max, |row| {
             rows += 1;
-            live += u64::from(!self.worth(sub, sub.format, row.spot, now_ns).dead);
+            live += u64::from(!self.worth(sub, sub.format, row.spot, now).dead);
         });
         (Occupancy { live, looked_at }, rows)
     }

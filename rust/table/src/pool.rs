@@ -1,8 +1,7 @@
-//! Identifies the row that occupies a line of the pool, and counts each rule's rows.
-//!
-//! A long row continues in *tail* lines, whose heads hold the row's generation. Freeing the first
-//! line thus frees the tails, without a write to them. Another worker can reuse a row while it is
-//! read, so the key words are trusted only if they carry the generation of the head. spec: adm-34
+//! Identifies the row that occupies a line of the pool, and counts each rule's rows. A long row
+//! continues in *tail* lines, whose heads hold the row's generation, so freeing the first line
+//! frees the tails too. Another worker can reuse a row while it is read, so the key words are
+//! trusted only if they carry the generation of the head. spec: adm-34
 
 use crate::Table;
 use crate::layout::{HEAD, KEY_A, KEY_B, Pool, Sub, TAG_LINE};

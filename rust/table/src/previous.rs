@@ -1,9 +1,7 @@
-//! Reads the previous period from the row of a fixed window, for usage exports. spec: use-1
-//!
-//! The row needs no extra word for that, and is only kept for longer. The local count stays in the
-//! head until the key's next hit moves it to the ring, and each epoch has its own remote total.
+//! Reads the previous period from the row of a fixed window, for usage exports. The row needs no
+//! extra word for that, and is only kept for longer. spec: use-1
 
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, RuleIdx};
 
 use crate::Table;
 use crate::layout::{AT_COMPLETE_SINCE, RING, Sub};
@@ -13,16 +11,16 @@ use crate::types::Forget;
 use crate::word::{Spot, epoch_ahead, tagged_count, tagged_epoch, tagged_is_of};
 
 impl<M: Mem> Table<M> {
-    /// A key's local and remote count in the period before that of `now_ns`. It is 0 unless the
+    /// A key's local and remote count in the period before that of `now`. It is 0 unless the
     /// rule has periods, which only fixed windows of at least 2 s do.
-    pub fn read_previous(&self, rule: RuleIdx, key: Key, now_ns: u64) -> u64 {
+    pub fn read_previous(&self, rule: RuleIdx, key: Key, now: ClusterTime) -> u64 {
         let Some(sub) = self.sub(rule) else {
             return 0;
         };
-        let Some(spot) = self.live(sub, key, now_ns) else {
+        let Some(spot) = self.live(sub, key, now) else {
             return 0;
         };
-        let count = self.previous_of(sub, spot, sub.plan.epoch_of(now_ns));
+        let count = self.previous_of(sub, spot, sub.plan.epoch_of(now));
         // If the row was freed or reused while it was read, the key has no counts here any more.
         if self.still_alive(sub, sub.format, spot) {
             count
@@ -59,29 +57,29 @@ impl<M: Mem> Table<M> {
 
     /// As [`Table::forget`], but the key keeps its previous period. This is for a member that has
     /// no driver (gossip thread) to rebuild the row from replicated counts.
-    pub fn forget_current(&self, rule: RuleIdx, key: Key, now_ns: u64) -> Forget {
-        let previous = self.read_previous(rule, key, now_ns);
+    pub fn forget_current(&self, rule: RuleIdx, key: Key, now: ClusterTime) -> Forget {
+        let previous = self.read_previous(rule, key, now);
         let result = self.forget(rule, key);
         if result == Forget::Forgotten {
-            self.restore_previous(rule, key, previous, now_ns);
+            self.restore_previous(rule, key, previous, now);
         }
         result
     }
 
     /// Gives a key whose row was freed its previous period again, stored as a remote total. That
     /// serves for the local part too, because exports read only the sum.
-    pub(crate) fn restore_previous(&self, rule: RuleIdx, key: Key, count: u64, now_ns: u64) {
+    pub(crate) fn restore_previous(&self, rule: RuleIdx, key: Key, count: u64, now: ClusterTime) {
         if let Some(plan) = self.plan(rule)
             && count > 0
         {
-            let epoch = plan.epoch_of(now_ns).saturating_sub(1);
-            self.publish_remote_or_claim(rule, key, epoch, count, now_ns);
+            let epoch = plan.epoch_of(now).saturating_sub(1);
+            self.publish_remote_or_claim(rule, key, epoch, count, now);
         }
     }
 
     /// When this table, or the first that it has inherited from, began to count; 0 if it has not.
-    pub fn counting_since_ns(&self) -> u64 {
-        self.mem.load(AT_COMPLETE_SINCE)
+    pub fn counting_since(&self) -> ClusterTime {
+        ClusterTime::from_nanos(self.mem.load(AT_COMPLETE_SINCE))
     }
 }
 
@@ -94,15 +92,15 @@ mod tests {
 
     const MINUTE: u64 = 60 * S;
 
-    fn scrub_all(table: &Table<impl Mem>, now_ns: u64) {
-        table.scrub(&mut 0, usize::MAX, now_ns, &mut |_| {});
+    fn scrub_all(table: &Table<impl Mem>, now: ClusterTime) {
+        table.scrub(&mut 0, usize::MAX, now, &mut |_| {});
     }
 
     #[test]
     fn a_period_is_kept_until_the_next_one_ends() {
         let rules = [fixed(1, 100, MINUTE)];
         let table = Arc::new(Table::private(1 << 20, &rules).unwrap());
-        let epoch = T0 / MINUTE;
+        let epoch = T0.as_nanos() / MINUTE;
         let later = T0 + MINUTE;
         // Key 1 returns in the next period, 2 does not, and 3 was last here two periods before.
         one(&table, 0, 3, 1, T0 - MINUTE);
@@ -119,7 +117,7 @@ mod tests {
         let mut heir = Table::private(1 << 21, &rules).unwrap();
         crate::carry(&table, &rules, &mut heir, &rules, later);
         for table in [&*table, &heir] {
-            let previous = |at_ns| [1, 2, 3, 4, 5].map(|of| table.read_previous(0, key(of), at_ns));
+            let previous = |at| [1, 2, 3, 4, 5].map(|of| table.read_previous(0, key(of), at));
             assert_eq!(previous(later), [27, 8, 20, 9, 0]);
             assert_eq!(table.read(0, key(1), later).used, 5);
             assert_eq!(previous(later + MINUTE), [5, 0, 0, 0, 0]);

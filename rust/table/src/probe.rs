@@ -8,7 +8,7 @@ use crate::layout::{HEAD, KEY_A, KEY_B, REFS_A_WORD, Sub, TAG_LINE};
 use crate::mem::Mem;
 use crate::types::FailOpen;
 use crate::word::{FP_MASK, HeadFormat, Spot, index, tag_hits};
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, RuleIdx};
 
 /// A key's candidate sets and its fingerprint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -164,12 +164,12 @@ impl<M: Mem> Table<M> {
         fmt: HeadFormat,
         lookup: &Lookup,
         key: Key,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Spot> {
         let found = self.find(sub, fmt, lookup, key);
         match (&found, &self.predecessor) {
             // A copy that finds no space counts as a miss.
-            (None, Some(_)) => self.inherit_row(sub, key, now_ns).and_then(Result::ok),
+            (None, Some(_)) => self.inherit_row(sub, key, now).and_then(Result::ok),
             _ => found,
         }
     }
@@ -183,18 +183,18 @@ impl<M: Mem> Table<M> {
         sub: &Sub,
         lookup: &Lookup,
         key: Key,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Spot> {
         match self.find(sub, sub.format, lookup, key) {
             Some(spot) if sub.format.is_live(spot.head) => Some(spot),
             _ if self.predecessor.is_none() => None,
-            _ => self.inherit_row(sub, key, now_ns)?.ok(),
+            _ => self.inherit_row(sub, key, now)?.ok(),
         }
     }
 
     /// The live row of a key, copied from the predecessor table if need be.
-    pub(crate) fn live(&self, sub: &Sub, key: Key, now_ns: u64) -> Option<Spot> {
-        let found = self.find_or_inherit(sub, sub.format, &Lookup::of(sub, key), key, now_ns);
+    pub(crate) fn live(&self, sub: &Sub, key: Key, now: ClusterTime) -> Option<Spot> {
+        let found = self.find_or_inherit(sub, sub.format, &Lookup::of(sub, key), key, now);
         found.filter(|spot| sub.format.is_live(spot.head))
     }
 
@@ -204,13 +204,13 @@ impl<M: Mem> Table<M> {
         &self,
         sub: &Sub,
         key: Key,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Result<Spot, FailOpen> {
-        if let Some(spot) = self.live(sub, key, now_ns) {
+        if let Some(spot) = self.live(sub, key, now) {
             return Ok(spot);
         }
         let lookup = Lookup::of(sub, key);
-        self.claim(sub, sub.format, &lookup, key, now_ns, Claimant::Remote)
+        self.claim(sub, sub.format, &lookup, key, now, Claimant::Remote)
     }
 
     /// Starts to load the rows of up to 64 keys, or those that they would claim. Each step is taken

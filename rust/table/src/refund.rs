@@ -15,7 +15,7 @@
 
 use gabion_admit::limits::CLOSED_BUCKETS_MAX;
 use gabion_admit::{GcraPlan, Outcome, Verdict, WindowPlan};
-use gabion_rule::{Key, Mode, RuleIdx};
+use gabion_rule::{ClusterTime, Key, Mode, RuleIdx};
 
 use crate::charge::{Act, RowOp};
 use crate::layout::{AT_REFUNDS, HEAD, NARROW_LIMIT, Sub};
@@ -26,7 +26,7 @@ use crate::word::{NARROW, TAT_MASK, tat_ahead, with_tat};
 use crate::{Charge, Table};
 
 /// Tells how many local hits of a key the driver has collected, in the interval of the given time.
-pub type Announced<'a> = &'a dyn Fn(Key, u64) -> u32;
+pub type Announced<'a> = &'a dyn Fn(Key, ClusterTime) -> u32;
 
 /// A rule's bit in [`AT_REFUNDS`], chosen by a hash that identifies its counters across reloads.
 /// For a token bucket that is its *lineage*, which also survives a change of rate or burst. If
@@ -63,16 +63,16 @@ impl<M: Mem> Table<M> {
     /// How many of the hits that [`Table::read`] shows for a window have been refunded. It also
     /// empties the row's head if that is about to saturate, since refunds let the count pass the
     /// limit.
-    pub fn refunded(&self, rule: RuleIdx, key: Key, now_ns: u64) -> u64 {
+    pub fn refunded(&self, rule: RuleIdx, key: Key, now: ClusterTime) -> u64 {
         let Some((sub, plan)) = self.window(rule) else {
             return 0;
         };
         if !self.has_refunds(rule) {
             return 0;
         }
-        self.spill(sub, plan, key, now_ns);
-        let (charged, net) = self.net_history(sub, plan, key, now_ns);
-        let (_, into_ns) = plan.split(now_ns);
+        self.spill(sub, plan, key, now);
+        let (charged, net) = self.net_history(sub, plan, key, now);
+        let (_, into_ns) = plan.split(now);
         plan.sum(&charged, into_ns) - plan.sum(&net, into_ns)
     }
 
@@ -83,12 +83,12 @@ impl<M: Mem> Table<M> {
         key: Key,
         hits: u32,
         limit: u32,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<u64> {
         let (sub, plan) = self.window(rule)?;
-        let (_, net) = self.net_history(sub, plan, key, now_ns);
+        let (_, net) = self.net_history(sub, plan, key, now);
         let plan = plan.with_limit(limit);
-        let (_, into_ns) = plan.split(now_ns);
+        let (_, into_ns) = plan.split(now);
         Some(plan.wait_ns(&net, into_ns, hits))
     }
 
@@ -101,22 +101,21 @@ impl<M: Mem> Table<M> {
         key: Key,
         hits: u32,
         limit: u32,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Verdict> {
-        let refunded = self.refunded(rule, key, now_ns);
+        let refunded = self.refunded(rule, key, now);
         // The row still counts the refunded hits, so the limit is raised by as many.
         let raised = u32::try_from(u64::from(limit) + refunded).unwrap_or(u32::MAX);
         let charge = Charge::new(rule, key, hits, Mode::Enforce, 0).with_limit(raised);
         let mut charges = [charge.peeking().ignoring_shares(true)];
-        let denied = self.denies(&mut charges, now_ns);
+        let denied = self.denies(&mut charges, now);
         let mut verdict = charges[0].verdict;
         // Report the real limit, and the usage and the wait after refunds.
         if refunded > 0 {
             verdict.reading.limit = limit;
             verdict.reading.used = verdict.reading.used.saturating_sub(refunded);
             verdict.retry_after_ns = if denied {
-                self.net_wait_ns(rule, key, hits, limit, now_ns)
-                    .unwrap_or(0)
+                self.net_wait_ns(rule, key, hits, limit, now).unwrap_or(0)
             } else {
                 0
             };
@@ -126,14 +125,14 @@ impl<M: Mem> Table<M> {
 
     /// Refunds up to `hits` of a key's usage under `limit`, and returns how many. A rule whose
     /// limit members divide into shares (`strict`) refunds none.
-    pub fn refund(&self, rule: RuleIdx, key: Key, hits: u32, limit: u32, now_ns: u64) -> u32 {
+    pub fn refund(&self, rule: RuleIdx, key: Key, hits: u32, limit: u32, now: ClusterTime) -> u32 {
         let Some(sub) = self.sub(rule).filter(|sub| !sub.shares) else {
             return 0;
         };
         self.expect_refunds(rule);
         let refunded = match (sub.plan.as_window(), sub.gcra()) {
-            (Some(plan), _) => self.refund_window(sub, plan, key, hits, limit, now_ns),
-            (_, Some(plan)) => self.refund_bucket(sub, plan, key, hits, now_ns),
+            (Some(plan), _) => self.refund_window(sub, plan, key, hits, limit, now),
+            (_, Some(plan)) => self.refund_bucket(sub, plan, key, hits, now),
             _ => None,
         };
         refunded.unwrap_or(0)
@@ -148,13 +147,13 @@ impl<M: Mem> Table<M> {
         key: Key,
         ticks: u64,
         announced: Announced<'_>,
-        now_ns: u64,
+        now: ClusterTime,
     ) {
         let Some(sub) = self.sub(rule) else { return };
         let Some(plan) = sub.gcra() else { return };
-        self.lower(sub, plan, key, now_ns, &|debt| {
-            let charged = ticks + self.unannounced_ticks(sub, plan, key, announced, now_ns);
-            let refunded = self.unannounced_ticks(sub, plan, key.refunds(), announced, now_ns);
+        self.lower(sub, plan, key, now, &|debt| {
+            let charged = ticks + self.unannounced_ticks(sub, plan, key, announced, now);
+            let refunded = self.unannounced_ticks(sub, plan, key.refunds(), announced, now);
             debt.min(charged.saturating_sub(refunded))
         });
     }
@@ -167,17 +166,17 @@ impl<M: Mem> Table<M> {
         plan: &GcraPlan,
         key: Key,
         announced: Announced<'_>,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> u64 {
         if !self.has_refunds(sub.rule) {
             return 0;
         }
-        let Some(spot) = self.live(sub, key, now_ns) else {
+        let Some(spot) = self.live(sub, key, now) else {
             return 0;
         };
         let mut missing = 0;
-        for (at_ns, hits) in self.local_intervals(sub, plan, spot, now_ns) {
-            missing += u64::from(hits.saturating_sub(announced(key, at_ns)));
+        for (first_hit, hits) in self.local_intervals(sub, plan, spot, now) {
+            missing += u64::from(hits.saturating_sub(announced(key, first_hit)));
         }
         missing << plan.tick_shift()
     }
@@ -189,9 +188,15 @@ impl<M: Mem> Table<M> {
     }
 
     /// A key's local and remote hits by age in epochs, youngest first.
-    pub(crate) fn history(&self, sub: &Sub, plan: &WindowPlan, key: Key, now_ns: u64) -> ByAge {
-        match self.live(sub, key, now_ns) {
-            Some(spot) => self.by_age(sub, plan, spot, now_ns),
+    pub(crate) fn history(
+        &self,
+        sub: &Sub,
+        plan: &WindowPlan,
+        key: Key,
+        now: ClusterTime,
+    ) -> ByAge {
+        match self.live(sub, key, now) {
+            Some(spot) => self.by_age(sub, plan, spot, now),
             None => [0; CLOSED_BUCKETS_MAX + 1],
         }
     }
@@ -202,10 +207,10 @@ impl<M: Mem> Table<M> {
         sub: &Sub,
         plan: &WindowPlan,
         key: Key,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> (ByAge, ByAge) {
-        let charged = self.history(sub, plan, key, now_ns);
-        let refunds = self.history(sub, plan, key.refunds(), now_ns);
+        let charged = self.history(sub, plan, key, now);
+        let refunds = self.history(sub, plan, key.refunds(), now);
         let mut net = charged;
         plan.cancel(&mut net[..=usize::from(plan.closed)], &refunds);
         (charged, net)
@@ -220,14 +225,14 @@ impl<M: Mem> Table<M> {
         key: Key,
         hits: u32,
         limit: u32,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<u32> {
-        self.spill(sub, plan, key.refunds(), now_ns);
-        let (_, into_ns) = plan.split(now_ns);
+        self.spill(sub, plan, key.refunds(), now);
+        let (_, into_ns) = plan.split(now);
         for _ in 0..CLAIM_ATTEMPTS_MAX {
             // Read first, so that a concurrent refund of the same hits makes the charge fail.
-            let before = plan.sum(&self.history(sub, plan, key.refunds(), now_ns), into_ns);
-            let (_, net) = self.net_history(sub, plan, key, now_ns);
+            let before = plan.sum(&self.history(sub, plan, key.refunds(), now), into_ns);
+            let (_, net) = self.net_history(sub, plan, key, now);
             let used = plan.sum(&net, into_ns);
             // Refunds may rise to `most` in all: with 3 refunded and 5 still used, to 8. They are
             // also capped so that the limit, raised by all refunds, still fits in 32 bits.
@@ -239,11 +244,11 @@ impl<M: Mem> Table<M> {
             }
             // Tell the other members that this rule has refunds.
             let mark = RowOp::of(1, None, Act::Saturate);
-            let spot = self.live_or_claimed(sub, Key::REFUND_MARK, now_ns).ok();
-            self.charge(sub, Key::REFUND_MARK, mark, spot, now_ns);
+            let spot = self.live_or_claimed(sub, Key::REFUND_MARK, now).ok();
+            self.charge(sub, Key::REFUND_MARK, mark, spot, now);
             let op = RowOp::of(hits, most.try_into().ok(), Act::Enforce);
-            let spot = self.live_or_claimed(sub, key.refunds(), now_ns).ok();
-            let (verdict, fail_open) = self.charge(sub, key.refunds(), op, spot, now_ns);
+            let spot = self.live_or_claimed(sub, key.refunds(), now).ok();
+            let (verdict, fail_open) = self.charge(sub, key.refunds(), op, spot, now);
             // There was no row for the refund, so nothing was refunded.
             if fail_open.is_some() {
                 return Some(0);
@@ -262,23 +267,23 @@ impl<M: Mem> Table<M> {
     /// bits. The driver handles that as an eviction. Those totals are finite too, so once a key's
     /// refunds in one window, plus its limit, reach 2^32 units, further refunds are refused.
     // defines: bud-8
-    pub(crate) fn spill(&self, sub: &Sub, plan: &WindowPlan, key: Key, now_ns: u64) {
-        let Some(spot) = self.live(sub, key, now_ns) else {
+    pub(crate) fn spill(&self, sub: &Sub, plan: &WindowPlan, key: Key, now: ClusterTime) {
+        let Some(spot) = self.live(sub, key, now) else {
             return;
         };
         if sub.format != NARROW || NARROW.count(spot.head) < NARROW_LIMIT.into() {
             return;
         }
-        let by_age = self.by_age(sub, plan, spot, now_ns);
-        let (now_epoch, _) = plan.split(now_ns);
+        let by_age = self.by_age(sub, plan, spot, now);
+        let (now_epoch, _) = plan.split(now);
         let epochs = (0..=now_epoch).rev();
-        let previous = self.read_previous(sub.rule, key, now_ns);
+        let previous = self.read_previous(sub.rule, key, now);
         if self.release(sub, spot) {
             for (epoch, total) in epochs.zip(by_age).filter(|(_, total)| *total > 0) {
-                self.publish_remote_or_claim(sub.rule, key, epoch, total, now_ns);
+                self.publish_remote_or_claim(sub.rule, key, epoch, total, now);
             }
             // A fixed window also keeps its previous period, for usage exports.
-            self.restore_previous(sub.rule, key, previous, now_ns);
+            self.restore_previous(sub.rule, key, previous, now);
         }
     }
 
@@ -289,10 +294,10 @@ impl<M: Mem> Table<M> {
         plan: &GcraPlan,
         key: Key,
         hits: u32,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<u32> {
-        let spot = self.live(sub, key, now_ns)?;
-        let ahead = tat_ahead(spot.head & TAT_MASK, plan.ticks(now_ns));
+        let spot = self.live(sub, key, now)?;
+        let ahead = tat_ahead(spot.head & TAT_MASK, plan.ticks(now));
         let ticks = (u64::from(hits) << plan.tick_shift()).min(self.debt(sub, plan, spot, ahead));
         // No more than the debt is refunded. A hit that has partly refilled counts as a whole one.
         let hits = u32::try_from(ticks.div_ceil(1 << plan.tick_shift())).ok()?;
@@ -300,11 +305,11 @@ impl<M: Mem> Table<M> {
         let mut line_indexes = [None; 2];
         if ticks > 0 {
             line_indexes = [
-                self.record_local(sub, plan, Key::REFUND_MARK, 1, now_ns),
-                self.record_local(sub, plan, key.refunds(), hits, now_ns),
+                self.record_local(sub, plan, Key::REFUND_MARK, 1, now),
+                self.record_local(sub, plan, key.refunds(), hits, now),
             ];
         }
-        self.lower(sub, plan, key, now_ns, &|debt| debt.saturating_sub(ticks));
+        self.lower(sub, plan, key, now, &|debt| debt.saturating_sub(ticks));
         // Flag the two rows for the driver, now that the debt has been lowered.
         for line_index in line_indexes.into_iter().flatten() {
             self.mark_reserved(line_index);
@@ -320,28 +325,35 @@ impl<M: Mem> Table<M> {
         plan: &GcraPlan,
         key: Key,
         hits: u32,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<usize> {
-        let spot = self.live_or_claimed(sub, key, now_ns).ok()?;
-        self.note_first_hit(sub, plan, spot, now_ns);
-        self.add_local(sub, plan, NARROW, spot, hits, now_ns);
+        let spot = self.live_or_claimed(sub, key, now).ok()?;
+        self.note_first_hit(sub, plan, spot, now);
+        self.add_local(sub, plan, NARROW, spot, hits, now);
         Some(spot.line_index)
     }
 
     /// Replaces a token bucket's debt by what `new` makes of it, which must not be higher. It
     /// starts again if a worker changes the head, and gives up if the row is freed or reused.
-    fn lower(&self, sub: &Sub, plan: &GcraPlan, key: Key, now_ns: u64, new: &dyn Fn(u64) -> u64) {
-        let Some(mut spot) = self.live(sub, key, now_ns) else {
+    fn lower(
+        &self,
+        sub: &Sub,
+        plan: &GcraPlan,
+        key: Key,
+        now: ClusterTime,
+        new: &dyn Fn(u64) -> u64,
+    ) {
+        let Some(mut spot) = self.live(sub, key, now) else {
             return;
         };
-        let now = plan.ticks(now_ns);
+        let now_ticks = plan.ticks(now);
         loop {
-            let debt = self.debt(sub, plan, spot, tat_ahead(spot.head & TAT_MASK, now));
+            let debt = self.debt(sub, plan, spot, tat_ahead(spot.head & TAT_MASK, now_ticks));
             let lowered = new(debt);
             if lowered == debt {
                 return;
             }
-            let head = with_tat(spot.head, now.wrapping_add(lowered));
+            let head = with_tat(spot.head, now_ticks.wrapping_add(lowered));
             match self
                 .mem
                 .cas(sub.row(spot.line_index) + HEAD, spot.head, head)

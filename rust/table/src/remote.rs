@@ -1,8 +1,6 @@
-//! Stores the totals that other members counted in a window's row, while workers charge that row.
-//!
-//! Totals are absolute, and a total only raises its word, so updates may be repeated or reordered.
-//! A total creates a missing row only if the caller asks for that. The accepted epochs run from now
-//! - (closed buckets + 1) to now + 2. A token bucket uses [`Table::merge_level`] instead.
+//! Stores the totals that other members counted in a window's row. A total is absolute and only
+//! raises its word, so updates may be repeated or reordered. It creates a missing row only if the
+//! caller asks for that. The accepted epochs run from now - (closed buckets + 1) to now + 2.
 // defines: adm-27
 
 use crate::Table;
@@ -14,7 +12,7 @@ use crate::probe::Lookup;
 use crate::row::remote_index;
 use crate::types::Publish;
 use crate::word::{Spot, epoch_ahead, tagged, tagged_count, tagged_epoch, tagged_is_of};
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, RuleIdx};
 
 impl<M: Mem> Table<M> {
     /// Stores `total`, the cumulative hits in `epoch` that are not in the row's local count: those
@@ -26,12 +24,12 @@ impl<M: Mem> Table<M> {
         key: Key,
         epoch: u64,
         total: u64,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Publish {
-        let Some(sub) = self.accepting(rule, epoch, now_ns) else {
+        let Some(sub) = self.accepting(rule, epoch, now) else {
             return Publish::Stale;
         };
-        match self.find_live(sub, &Lookup::of(sub, key), key, now_ns) {
+        match self.find_live(sub, &Lookup::of(sub, key), key, now) {
             Some(spot) => self.raise(sub, spot, epoch, total),
             None => Publish::Absent,
         }
@@ -46,9 +44,9 @@ impl<M: Mem> Table<M> {
         key: Key,
         epoch: u64,
         total: u64,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Publish {
-        self.claim_and_raise(rule, key, epoch, total, now_ns, Claimant::Remote)
+        self.claim_and_raise(rule, key, epoch, total, now, Claimant::Remote)
     }
 
     /// As [`Table::publish_remote_or_claim`], but only takes a free row, in a set that is less than
@@ -59,9 +57,9 @@ impl<M: Mem> Table<M> {
         key: Key,
         epoch: u64,
         total: u64,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Publish {
-        self.claim_and_raise(rule, key, epoch, total, now_ns, Claimant::Spare)
+        self.claim_and_raise(rule, key, epoch, total, now, Claimant::Spare)
     }
 
     /// Raises the total in the key's row, which it claims if need be. `who` says what the claim may
@@ -72,27 +70,27 @@ impl<M: Mem> Table<M> {
         key: Key,
         epoch: u64,
         total: u64,
-        now_ns: u64,
+        now: ClusterTime,
         who: Claimant,
     ) -> Publish {
-        let Some(sub) = self.accepting(rule, epoch, now_ns) else {
+        let Some(sub) = self.accepting(rule, epoch, now) else {
             return Publish::Stale;
         };
         let lookup = Lookup::of(sub, key);
-        match self.claim(sub, sub.format, &lookup, key, now_ns, who) {
+        match self.claim(sub, sub.format, &lookup, key, now, who) {
             Ok(spot) => self.raise(sub, spot, epoch, total),
             Err(_) => {
                 // Usage exports must know that this table lacks counts of the epoch.
-                self.note_loss_in(sub, Loss::Here, epoch, now_ns);
+                self.note_loss_in(sub, Loss::Here, epoch, now);
                 Publish::Absent
             }
         }
     }
 
     /// The sub-table that takes the rule's totals, if `epoch` is within the accepted range.
-    fn accepting(&self, rule: RuleIdx, epoch: u64, now_ns: u64) -> Option<&Sub> {
+    fn accepting(&self, rule: RuleIdx, epoch: u64, now: ClusterTime) -> Option<&Sub> {
         let sub = self.sub(rule)?;
-        let ahead = epoch.wrapping_sub(sub.plan.epoch_of(now_ns)) as i64;
+        let ahead = epoch.wrapping_sub(sub.plan.epoch_of(now)) as i64;
         sub.accepts_remote(ahead).then_some(sub)
     }
 

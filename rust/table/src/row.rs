@@ -11,10 +11,26 @@ use crate::word::{
 };
 use gabion_admit::limits::CLOSED_BUCKETS_MAX;
 use gabion_admit::{Reading, WindowPlan};
-use gabion_rule::Sliding;
+use gabion_rule::{ClusterTime, Sliding};
 
 /// Hits of each bucket of a window, youngest first.
 pub(crate) type ByAge = [u64; CLOSED_BUCKETS_MAX + 1];
+
+/// A reading of the clock, in the epochs of one window.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct EpochTime {
+    pub(crate) epoch: u64,
+    /// The time since that epoch began.
+    into_ns: u64,
+}
+
+impl EpochTime {
+    #[inline(always)]
+    pub(crate) fn of(plan: &WindowPlan, now: ClusterTime) -> EpochTime {
+        let (epoch, into_ns) = plan.split(now);
+        EpochTime { epoch, into_ns }
+    }
+}
 
 /// A window's row at one moment.
 #[derive(Clone, Copy, Debug)]
@@ -57,8 +73,8 @@ impl<M: Mem> Table<M> {
     /// if it stalls for over 2 s and 2 buckets between reading the clock and deciding.
     // defines: adm-7, adm-23
     #[inline(always)]
-    fn head_time(&self, sub: &Sub, fmt: HeadFormat, head: u64, now: (u64, u64)) -> HeadTime {
-        let (epoch, into_ns) = now;
+    fn head_time(&self, sub: &Sub, fmt: HeadFormat, head: u64, now: EpochTime) -> HeadTime {
+        let EpochTime { epoch, into_ns } = now;
         let ahead = epoch_ahead(&self.mem, fmt.epoch(head), epoch);
         if ahead <= 0 {
             return HeadTime {
@@ -85,7 +101,7 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Reads a window's row. `now` is (epoch, ns into it). spec: adm-4
+    /// Reads a window's row. spec: adm-4
     #[inline(always)]
     pub(crate) fn view(
         &self,
@@ -93,7 +109,7 @@ impl<M: Mem> Table<M> {
         plan: &WindowPlan,
         fmt: HeadFormat,
         spot: Spot,
-        now: (u64, u64),
+        now: EpochTime,
     ) -> View {
         let time = self.head_time(sub, fmt, spot.head, now);
         let count = if time.void { 0 } else { fmt.count(spot.head) };
@@ -195,7 +211,7 @@ impl<M: Mem> Table<M> {
         plan: &WindowPlan,
         fmt: HeadFormat,
         spot: Spot,
-        now: (u64, u64),
+        now: EpochTime,
         hits: u32,
     ) -> u64 {
         let time = self.head_time(sub, fmt, spot.head, now);
@@ -210,8 +226,14 @@ impl<M: Mem> Table<M> {
     }
 
     /// The local and remote hits of each bucket that counts, youngest first.
-    pub(crate) fn by_age(&self, sub: &Sub, plan: &WindowPlan, spot: Spot, now_ns: u64) -> ByAge {
-        let time = self.head_time(sub, sub.format, spot.head, plan.split(now_ns));
+    pub(crate) fn by_age(
+        &self,
+        sub: &Sub,
+        plan: &WindowPlan,
+        spot: Spot,
+        now: ClusterTime,
+    ) -> ByAge {
+        let time = self.head_time(sub, sub.format, spot.head, EpochTime::of(plan, now));
         self.by_age_at(sub, plan, sub.format, spot, time)
     }
 
@@ -244,7 +266,7 @@ impl<M: Mem> Table<M> {
         sub: &Sub,
         plan: &WindowPlan,
         spot: Spot,
-        now: (u64, u64),
+        now: EpochTime,
         view: &View,
     ) -> Reading {
         let mut reading = window_reading(plan, now, view, view.used);
@@ -272,7 +294,7 @@ impl<M: Mem> Table<M> {
         plan: &WindowPlan,
         fmt: HeadFormat,
         spot: Spot,
-        now: (u64, u64),
+        now: EpochTime,
     ) -> u64 {
         let time = self.head_time(sub, fmt, spot.head, now);
         let count = if time.void { 0 } else { fmt.count(spot.head) };
@@ -315,29 +337,23 @@ fn counted_part(plan: &WindowPlan, into_ns: u64, age: u64, hits: u64) -> u64 {
 
 /// The reading of a view with `used` hits.
 #[inline(always)]
-pub(crate) fn window_reading(
-    plan: &WindowPlan,
-    now: (u64, u64),
-    view: &View,
-    used: u64,
-) -> Reading {
+pub(crate) fn window_reading(plan: &WindowPlan, now: EpochTime, view: &View, used: u64) -> Reading {
     let mut reading = plan.reading(used, view.into_ns);
-    let (now_epoch, _) = now;
     // The head is in an epoch that has not begun by this clock, so the reset is that much later.
-    if view.epoch != now_epoch && reading.reset_ns != 0 {
+    if view.epoch != now.epoch && reading.reset_ns != 0 {
         reading.reset_ns += lag_ns(plan, now, view.epoch);
     }
     reading
 }
 
 /// The time from now until `epoch` begins; 0 if it has begun.
-fn lag_ns(plan: &WindowPlan, (now_epoch, into_ns): (u64, u64), epoch: u64) -> u64 {
-    if epoch <= now_epoch {
+fn lag_ns(plan: &WindowPlan, now: EpochTime, epoch: u64) -> u64 {
+    if epoch <= now.epoch {
         return 0;
     }
-    (epoch - now_epoch)
+    (epoch - now.epoch)
         .saturating_mul(plan.bucket_ns)
-        .saturating_sub(into_ns)
+        .saturating_sub(now.into_ns)
 }
 
 /// Which remote word an epoch uses. A row has as many such words as there are epochs for which

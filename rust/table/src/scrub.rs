@@ -18,14 +18,20 @@ use crate::pool::Row;
 use crate::stats::Stat;
 use crate::types::DirtyRow;
 use crate::word::{NARROW, Spot, State, epoch_ahead, tagged_count, tagged_epoch, tagged_is_of};
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, RuleIdx};
 use std::ops::Range;
 
 impl<M: Mem> Table<M> {
     /// Visits `rows` lines from `cursor`, which may start anywhere and wraps. Calls `f` with the
     /// local counts of live rows, like [`Table::drain_dirty`], so that the caller can find hits
     /// that it has not replicated yet.
-    pub fn scrub(&self, cursor: &mut u64, rows: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
+    pub fn scrub(
+        &self,
+        cursor: &mut u64,
+        rows: usize,
+        now: ClusterTime,
+        f: &mut dyn FnMut(DirtyRow),
+    ) {
         let pool = &self.layout.pool;
         let total = pool.line_count();
         if self.is_unused() {
@@ -47,7 +53,7 @@ impl<M: Mem> Table<M> {
             }
             for way in first_way..first_way + count {
                 if self.was_used(pool, set, way) {
-                    self.scrub_row(pool, pool.line_index(set, way), now_ns, f);
+                    self.scrub_row(pool, pool.line_index(set, way), now, f);
                 }
             }
             position = (position + count) % total;
@@ -62,7 +68,7 @@ impl<M: Mem> Table<M> {
         self.stat(Stat::Claims) == 0 && self.stat(Stat::Live) == 0
     }
 
-    /// Adjusts the rows in `line_indexes` to a clock that stepped back `by_ns` to `now_ns`. The
+    /// Adjusts the rows in `line_indexes` to a clock that stepped back `by_ns` to `now`. The
     /// driver runs this over the whole table at full speed when cluster time steps back by more
     /// than 50 ms, and meanwhile makes no *checkpoints*, the replicated records of a token bucket's
     /// debt.
@@ -77,7 +83,7 @@ impl<M: Mem> Table<M> {
         &self,
         line_indexes: Range<usize>,
         by_ns: u64,
-        now_ns: u64,
+        now: ClusterTime,
         f: &mut dyn FnMut(RuleIdx, Key),
     ) {
         if self.is_unused() {
@@ -94,7 +100,7 @@ impl<M: Mem> Table<M> {
                 let Some(Row { sub, key, spot }) = self.live_row(pool, line_index) else {
                     break;
                 };
-                match self.rewind_row(sub, spot, by_ns, now_ns) {
+                match self.rewind_row(sub, spot, by_ns, now) {
                     Rewound::Unaffected => break,
                     Rewound::Contended => {}
                     Rewound::Done => {
@@ -108,7 +114,13 @@ impl<M: Mem> Table<M> {
 
     /// Frees a line's abandoned claim or expired row. A row that is still in use has its old words
     /// cleared, and its counts passed to `f`.
-    fn scrub_row(&self, pool: &Pool, line_index: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
+    fn scrub_row(
+        &self,
+        pool: &Pool,
+        line_index: usize,
+        now: ClusterTime,
+        f: &mut dyn FnMut(DirtyRow),
+    ) {
         // Every format has the state in the same bits.
         let fmt = NARROW;
         let at = pool.row(line_index) + HEAD;
@@ -119,7 +131,7 @@ impl<M: Mem> Table<M> {
             State::Empty | State::Tail => {}
             State::Pending => {
                 // A claim that has lasted over 2 s was abandoned by a killed or stopped worker.
-                if !self.is_stale_claim(head, now_ns) {
+                if !self.is_stale_claim(head, now) {
                     return;
                 }
                 if self.mem.cas(at, head, empty).is_ok() {
@@ -132,10 +144,10 @@ impl<M: Mem> Table<M> {
                 else {
                     return;
                 };
-                let worth = self.worth(sub, sub.format, spot, now_ns);
+                let worth = self.worth(sub, sub.format, spot, now);
                 // Free the row once no decision or usage export reads it, and replication no longer
                 // needs it.
-                if worth.is_spent() && self.can_free(sub, spot, now_ns) {
+                if worth.is_spent() && self.can_free(sub, spot, now) {
                     if self.release(sub, spot) {
                         self.note(Stat::Scrubbed, 1);
                     }
@@ -143,23 +155,23 @@ impl<M: Mem> Table<M> {
                 }
                 // A recent denial protects a row from eviction. Its mark has only three bits of its
                 // epoch, so an old mark would look recent again.
-                if !self.denied_recently(sub, line_index, now_ns) {
+                if !self.denied_recently(sub, line_index, now) {
                     self.clear_denial(sub, line_index);
                 }
-                self.clear_old(sub, spot, now_ns);
-                self.export(line_index, now_ns, f);
+                self.clear_old(sub, spot, now);
+                self.export(line_index, now, f);
             }
         }
     }
 
     /// Clears a live row's old words before their epoch number can wrap.
-    fn clear_old(&self, sub: &Sub, spot: Spot, now_ns: u64) {
+    fn clear_old(&self, sub: &Sub, spot: Spot, now: ClusterTime) {
         let fmt = sub.format;
         let base = sub.row(spot.line_index);
-        let now = sub.plan.epoch_of(now_ns);
+        let now_epoch = sub.plan.epoch_of(now);
         for i in RING..sub.remote_at + sub.remote {
             let word = self.mem.load(base + sub.offset(i));
-            let age = epoch_ahead(&self.mem, now, tagged_epoch(word)).abs();
+            let age = epoch_ahead(&self.mem, now_epoch, tagged_epoch(word)).abs();
             let old = age > SCRUB_AGE_EPOCHS && tagged_count(word) > 0;
             if old && tagged_is_of(word, fmt.generation(spot.head)) {
                 // The head is checked between the word's load and its CAS, as in `Table::raise`.

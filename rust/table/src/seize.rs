@@ -2,8 +2,7 @@
 //!
 //! Before another row's tail line is taken, that row is ended, so no line ever serves two rows.
 //! Every line is taken by a compare-and-swap from the head that was appraised, so a row that was
-//! charged or reused meanwhile is not evicted by mistake. If any line is lost, the claim frees its
-//! first line and the caller starts again.
+//! charged or reused meanwhile is not evicted by mistake.
 
 use crate::Table;
 use crate::claim::stamp;
@@ -16,10 +15,11 @@ use crate::pool::Row;
 use crate::stats::Stat;
 use crate::word::{COMMON_GEN_MASK, HeadFormat, NARROW, Spot, State, sign_extend};
 use crate::worth::Worth;
+use gabion_rule::ClusterTime;
 
 impl<M: Mem> Table<M> {
     /// Makes the chosen row pending in a new generation; `None` when it loses a race.
-    pub(crate) fn seize(&self, sub: &Sub, victim: Victim<'_>, now_ns: u64) -> Option<Spot> {
+    pub(crate) fn seize(&self, sub: &Sub, victim: Victim<'_>, now: ClusterTime) -> Option<Spot> {
         let fmt = sub.format;
         let line_index = victim.line.line_index;
         let mut lines = [victim.line; ROW_LINES_MAX];
@@ -41,12 +41,12 @@ impl<M: Mem> Table<M> {
         };
         // The head holds the claim's time, so that others can take the row over if this worker
         // dies.
-        let head = fmt.make(generation, State::Pending, stamp(now_ns));
-        if !self.take(sub, victim, head, now_ns) {
+        let head = fmt.make(generation, State::Pending, stamp(now));
+        if !self.take(sub, victim, head, now) {
             return None;
         }
         for (distance, &line) in (1..).zip(&lines[1..]) {
-            let tail = self.appraise(sub, line, now_ns);
+            let tail = self.appraise(sub, line, now);
             // A tail may take an unused or expired line. It may evict a live row only if the chosen
             // victim needed an eviction too. The cost of another rule's row depends on how much
             // that rule holds, which each eviction changes, so only the kind of cost can be
@@ -57,7 +57,7 @@ impl<M: Mem> Table<M> {
             // The new generation was chosen from the head in `line`, so that must still be the
             // head.
             let is_taken = if affordable && tail.line == line {
-                self.take(sub, tail, marked, now_ns)
+                self.take(sub, tail, marked, now)
             } else {
                 false
             };
@@ -72,25 +72,25 @@ impl<M: Mem> Table<M> {
     }
 
     /// Gives one line the head `new`, which ends the row that it belonged to.
-    fn take(&self, sub: &Sub, victim: Victim<'_>, new: u64, now_ns: u64) -> bool {
+    fn take(&self, sub: &Sub, victim: Victim<'_>, new: u64, now: ClusterTime) -> bool {
         let Victim { line, evictee, .. } = victim;
         let at = sub.row(line.line_index) + HEAD;
         // The row that owns this tail starts in another line, and must be ended there.
         if sub.format.state(line.head) == State::Tail {
-            if !self.evict(sub, evictee, now_ns) {
+            if !self.evict(sub, evictee, now) {
                 return false;
             }
             return self.mem.cas(at, line.head, new).is_ok();
         }
         let replaced = self.mem.cas(at, line.head, new).is_ok();
         if replaced {
-            self.count_loss(evictee, now_ns);
+            self.count_loss(evictee, now);
         }
         replaced
     }
 
     /// Ends a row or a claim in the pool of `sub`. False when its head has changed.
-    pub(crate) fn evict(&self, sub: &Sub, evictee: Evictee<'_>, now_ns: u64) -> bool {
+    pub(crate) fn evict(&self, sub: &Sub, evictee: Evictee<'_>, now: ClusterTime) -> bool {
         let (spot, fmt) = match evictee {
             Evictee::Nobody => return true,
             Evictee::Claim(spot) => (spot, NARROW),
@@ -99,13 +99,13 @@ impl<M: Mem> Table<M> {
         let at = sub.row(spot.line_index) + HEAD;
         let ended = self.mem.cas(at, spot.head, fmt.emptied(spot.head)).is_ok();
         if ended {
-            self.count_loss(evictee, now_ns);
+            self.count_loss(evictee, now);
         }
         ended
     }
 
     /// Updates the row counts and the statistics after an eviction.
-    fn count_loss(&self, evictee: Evictee<'_>, now_ns: u64) {
+    fn count_loss(&self, evictee: Evictee<'_>, now: ClusterTime) {
         match evictee {
             Evictee::Nobody => {}
             Evictee::Claim(_) => self.note(Stat::Takeovers, 1),
@@ -118,18 +118,18 @@ impl<M: Mem> Table<M> {
                     self.note(Stat::EvictedHits, worth.local_hits);
                     self.note(Stat::EvictedExhausted, u64::from(worth.exhausted));
                 }
-                self.note_eviction(row, &worth, now_ns);
+                self.note_eviction(row, &worth, now);
             }
         }
     }
 
     /// Records in which epochs an evicted row had counts, and whether peers can still have them.
-    fn note_eviction(&self, row: Row<'_>, worth: &Worth, now_ns: u64) {
+    fn note_eviction(&self, row: Row<'_>, worth: &Worth, now: ClusterTime) {
         let sub = row.sub;
         // The row of a fixed window also kept the count of the previous window.
         if worth.previous > 0 {
-            let epoch = sub.plan.epoch_of(now_ns).saturating_sub(1);
-            self.note_loss_in(sub, Loss::Here, epoch, now_ns);
+            let epoch = sub.plan.epoch_of(now).saturating_sub(1);
+            self.note_loss_in(sub, Loss::Here, epoch, now);
         }
         if worth.is_used {
             // Only the hits that the gossip thread has collected can have reached a peer, and a
@@ -140,7 +140,7 @@ impl<M: Mem> Table<M> {
             } else {
                 Loss::Everywhere
             };
-            self.note_loss_now(sub, loss, now_ns);
+            self.note_loss_now(sub, loss, now);
         }
     }
 }

@@ -6,10 +6,11 @@ use crate::charge::{Act, Gate, RowOp};
 use crate::layout::{AT_COMPLETE_SINCE, AT_MEMBERSHIP, HEAD, Sub};
 use crate::limits::CLOCK_SLACK_NS;
 use crate::mem::Mem;
-use crate::row::{View, window_reading};
+use crate::row::{EpochTime, View, window_reading};
 use crate::stats::Stat;
 use crate::word::{HeadFormat, Spot};
 use gabion_admit::{Pacing, Verdict, WindowPlan};
+use gabion_rule::ClusterTime;
 
 /// The gate that enforces a share, for one decision.
 struct Shares<'t, M: Mem> {
@@ -17,7 +18,7 @@ struct Shares<'t, M: Mem> {
     sub: &'t Sub,
     plan: &'t WindowPlan,
     fmt: HeadFormat,
-    now_ns: u64,
+    now: ClusterTime,
 }
 
 impl<M: Mem> Gate<M> for Shares<'_, M> {
@@ -39,21 +40,21 @@ impl<M: Mem> Shares<'_, M> {
                 // The head is far in the future (void), because the clock stepped back, so its
                 // count is lost. Record that, then restart the head. If the CAS fails, another
                 // worker has restarted it.
-                self.table.forget_before(self.now_ns);
+                self.table.forget_before(self.now);
                 let head = self.sub.row(spot.line_index) + HEAD;
                 let restarted = self.fmt.with(spot.head, view.epoch, 0);
                 let _ = self.table.mem.cas(head, spot.head, restarted);
             }
             return Some(self.plan.bucket_ns);
         }
-        if let Some(wait) = self.table.unknown_ns(self.plan, self.now_ns) {
+        if let Some(wait) = self.table.unknown_ns(self.plan, self.now) {
             return Some(wait);
         }
         let part = self.plan.pacing.part_of(self.plan.limit);
-        let now = self.plan.split(self.now_ns);
+        let epoch_time = EpochTime::of(self.plan, self.now);
         let own = self
             .table
-            .local_used(self.sub, self.plan, self.fmt, spot, now);
+            .local_used(self.sub, self.plan, self.fmt, spot, epoch_time);
         if own.saturating_add(u64::from(hits)) <= u64::from(part) {
             return None;
         }
@@ -73,7 +74,7 @@ impl<M: Mem> Table<M> {
         fmt: HeadFormat,
         spot: Spot,
         op: RowOp,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Verdict> {
         let plan = &op.limit.map_or(*plan, |limit| plan.with_limit(limit));
         let shares = Shares {
@@ -81,16 +82,15 @@ impl<M: Mem> Table<M> {
             sub,
             plan,
             fmt,
-            now_ns,
+            now,
         };
-        let mut verdict =
-            self.charge_window(sub, plan, fmt, spot, op.hits, op.act, now_ns, shares)?;
+        let mut verdict = self.charge_window(sub, plan, fmt, spot, op.hits, op.act, now, shares)?;
         // Report no more as remaining than this member may still admit.
         if let Pacing::Strict { .. } = plan.pacing {
             let head = self.mem.load(sub.row(spot.line_index) + HEAD);
             if fmt.same_owner(head, spot.head) {
                 let spot = Spot { head, ..spot };
-                let own = self.local_used(sub, plan, fmt, spot, plan.split(now_ns));
+                let own = self.local_used(sub, plan, fmt, spot, EpochTime::of(plan, now));
                 let part = u64::from(plan.pacing.part_of(plan.limit)).saturating_sub(own);
                 let left = u64::from(verdict.reading.remaining).min(part);
                 verdict.reading.remaining = u32::try_from(left).unwrap_or(u32::MAX);
@@ -114,19 +114,19 @@ impl<M: Mem> Table<M> {
         hits: u32,
         act: Act,
         wait_ns: u64,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Verdict> {
         if !self.still_alive(sub, fmt, spot) {
             return None;
         }
         // A recent denial protects the row from eviction.
         if act != Act::Read && hits > 0 {
-            self.mark_denied(sub, spot.line_index, plan.split(now_ns).0);
+            self.mark_denied(sub, spot.line_index, plan.split(now).0);
         }
         if act == Act::Enforce && hits > 0 {
             self.note(Stat::ShareDenials, 1);
         }
-        let mut reading = window_reading(plan, plan.split(now_ns), view, view.used);
+        let mut reading = window_reading(plan, EpochTime::of(plan, now), view, view.used);
         reading.remaining = 0;
         reading.reset_ns = wait_ns;
         if hits == 0 {
@@ -147,12 +147,12 @@ impl<M: Mem> Table<M> {
         self.mem.load(AT_MEMBERSHIP)
     }
 
-    /// Marks the hits before `now_ns` as unknown, for example after a clock step. `strict` rules
+    /// Marks the hits before `now` as unknown, for example after a clock step. `strict` rules
     /// then wait for a window that begins later.
-    pub fn forget_before(&self, now_ns: u64) {
+    pub fn forget_before(&self, now: ClusterTime) {
         self.mem.swap(
             AT_COMPLETE_SINCE,
-            now_ns.saturating_add(CLOCK_SLACK_NS).max(1),
+            now.saturating_add(CLOCK_SLACK_NS).as_nanos().max(1),
         );
     }
 
@@ -170,30 +170,31 @@ impl<M: Mem> Table<M> {
     /// that the clock stepped back, or when the driver sees cluster time jump by over 200 ms
     /// against monotonic time between two passes of its loop.
     // defines: pace-7
-    pub fn mark_started(&self, started_ns: u64) {
-        self.complete_since(started_ns);
+    pub fn mark_started(&self, started_at: ClusterTime) {
+        self.complete_since(started_at);
     }
 
-    /// The time from which the counters are complete. New counters derive it from `started_ns`. The
+    /// The time from which the counters are complete. New counters derive it from `started_at`. The
     /// stored time is at least 1, because 0 means that it is not set.
     #[inline]
-    fn complete_since(&self, started_ns: u64) -> u64 {
-        match self.mem.load(AT_COMPLETE_SINCE) {
+    fn complete_since(&self, started_at: ClusterTime) -> ClusterTime {
+        let since_ns = match self.mem.load(AT_COMPLETE_SINCE) {
             0 => {
-                let fresh = started_ns.saturating_add(CLOCK_SLACK_NS).max(1);
+                let fresh = started_at.saturating_add(CLOCK_SLACK_NS).as_nanos().max(1);
                 match self.mem.cas(AT_COMPLETE_SINCE, 0, fresh) {
                     Ok(_) => fresh,
                     Err(earlier) => earlier,
                 }
             }
-            complete_since => complete_since,
-        }
+            stored => stored,
+        };
+        ClusterTime::from_nanos(since_ns)
     }
 
     /// Nanoseconds until a window for which the counters are complete; `None` if the current one
     /// is.
-    fn unknown_ns(&self, plan: &WindowPlan, now_ns: u64) -> Option<u64> {
-        plan.unknown_ns(self.complete_since(now_ns), now_ns)
+    fn unknown_ns(&self, plan: &WindowPlan, now: ClusterTime) -> Option<u64> {
+        plan.unknown_ns(self.complete_since(now), now)
     }
 
     /// Copies the start time and the membership from the table that this one replaces at a reload.

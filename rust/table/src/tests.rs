@@ -6,11 +6,11 @@ mod returns;
 
 use crate::*;
 use gabion_admit::{Outcome, Plan};
-use gabion_rule::{Algorithm, CounterIdentity, Key, Mode, Sliding};
+use gabion_rule::{Algorithm, ClusterTime, CounterIdentity, Key, Mode, Sliding};
 
 pub(crate) const S: u64 = 1_000_000_000;
 /// An hour boundary, far from zero.
-pub(crate) const T0: u64 = 1_800_000_000 * S;
+pub(crate) const T0: ClusterTime = ClusterTime::from_nanos(1_800_000_000 * S);
 
 pub(crate) fn spec(n: u8, algorithm: Algorithm) -> SubSpec {
     SubSpec {
@@ -56,14 +56,14 @@ pub(crate) fn key(n: u64) -> Key {
     }
 }
 
-pub(crate) fn one<M: Mem>(t: &Table<M>, rule: u16, k: u64, hits: u32, now: u64) -> Charge {
+pub(crate) fn one<M: Mem>(t: &Table<M>, rule: u16, k: u64, hits: u32, now: ClusterTime) -> Charge {
     let mut charges = [Charge::new(rule, key(k), hits, Mode::Enforce, 0)];
     t.decide(&mut charges, now);
     let [charge] = charges;
     charge
 }
 
-pub(crate) fn admits<M: Mem>(t: &Table<M>, rule: u16, k: u64, n: u32, now: u64) -> u32 {
+pub(crate) fn admits<M: Mem>(t: &Table<M>, rule: u16, k: u64, n: u32, now: ClusterTime) -> u32 {
     let mut admitted = 0;
     for _ in 0..n {
         let c = one(t, rule, k, 1, now);
@@ -143,7 +143,7 @@ fn dirty_rows_and_remote_totals_meet() {
     let mut rows = vec![];
     assert_eq!(t.drain_dirty(10, T0, &mut |r| rows.push(r)), 1);
     let [r] = rows[..] else { panic!("{rows:?}") };
-    let epoch = T0 / S;
+    let epoch = T0.as_nanos() / S;
     assert_eq!(
         (r.rule, r.key, r.n, r.counts[0]),
         (0, key(5), 1, (epoch, 3))
@@ -310,7 +310,7 @@ fn several_rules_are_decided_together() {
     );
     assert_eq!(
         charges[1].verdict.retry_after_ns,
-        3_600 * S - T0 % (3_600 * S)
+        3_600 * S - T0.as_nanos() % (3_600 * S)
     );
     assert_eq!(t.read(0, key(1), T0).used, 3, "the first is not charged");
     assert_eq!(
@@ -345,12 +345,18 @@ fn several_rules_are_decided_together() {
 fn what_cannot_be_decided_is_admitted_and_counted() {
     let t = Table::private(1 << 20, &[fixed(1, 1, S)]).unwrap();
     assert_eq!(one(&t, 9, 1, 1, T0).fail_open, Some(FailOpen::UnknownRule));
-    assert_eq!(one(&t, 0, 1, 1, 0).fail_open, Some(FailOpen::BadClock));
     assert_eq!(
-        one(&t, 0, 1, 1, u64::MAX).fail_open,
+        one(&t, 0, 1, 1, ClusterTime::ZERO).fail_open,
         Some(FailOpen::BadClock)
     );
-    assert_eq!(one(&t, 0, 1, 1, u64::MAX).verdict.outcome, Outcome::Allowed);
+    assert_eq!(
+        one(&t, 0, 1, 1, ClusterTime::MAX).fail_open,
+        Some(FailOpen::BadClock)
+    );
+    assert_eq!(
+        one(&t, 0, 1, 1, ClusterTime::MAX).verdict.outcome,
+        Outcome::Allowed
+    );
     let stats = t.stats();
     assert_eq!(
         (stats.unknown_rules, stats.bad_clock, stats.live),
@@ -378,7 +384,7 @@ fn a_full_table_fails_open_and_a_new_key_gets_a_row_on_its_second_request() {
     for k in 200..400 {
         one(&t, 0, k, 100, T0);
     }
-    let epoch = T0 / (60 * S);
+    let epoch = T0.as_nanos() / (60 * S);
     let full = (0..1_000)
         .filter(|&k| t.read(0, key(k), T0).remaining == 0)
         .count();
@@ -394,7 +400,7 @@ fn a_full_table_fails_open_and_a_new_key_gets_a_row_on_its_second_request() {
 #[test]
 fn remote_totals_count_and_only_rise() {
     let t = Table::private(1 << 20, &[window(1, 10, 3 * S, S, Sliding::Live)]).unwrap();
-    let e = T0 / S;
+    let e = T0.as_nanos() / S;
     assert_eq!(t.publish_remote(0, key(1), e, 4, T0), Publish::Absent);
     assert_eq!(
         t.publish_remote_or_claim(0, key(1), e, 4, T0),
@@ -437,7 +443,8 @@ fn the_drain_keeps_to_its_budget_and_the_scrub_frees_the_dead() {
         turns += 1;
     }
     assert_eq!((seen.len(), turns), (500, 17));
-    let (mut cursor, rows) = (7, t.stats().rows as usize);
+    let mut cursor = 7;
+    let rows = t.stats().rows as usize;
     let mut live = 0;
     t.scrub(&mut cursor, rows, T0, &mut |_| live += 1);
     assert_eq!((live, cursor, t.stats().scrubbed), (500, 7, 0));
@@ -478,7 +485,7 @@ fn counts_discarded_after_a_clock_step_do_not_reappear() {
         let mut seen = Vec::new();
         t.drain_dirty(9, now, &mut |row| {
             let held = row.counts.iter().take(usize::from(row.n));
-            seen.extend(held.map(|&(epoch, count)| (epoch - T0 / S, count)));
+            seen.extend(held.map(|&(epoch, count)| (epoch - T0.as_nanos() / S, count)));
         });
         seen
     };

@@ -3,7 +3,7 @@
 use crate::limits::OPEN_LIMIT;
 use gabion_admit::{GcraPlan, Outcome, Pacing, Plan, Reading, Verdict};
 use gabion_rule::own_limits::counted_algorithm;
-use gabion_rule::{CounterIdentity, Key, Mode, Rule, RuleIdx};
+use gabion_rule::{ClusterTime, CounterIdentity, Key, Mode, Rule, RuleIdx};
 
 /// The specification of one rule's counters.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -146,7 +146,7 @@ impl Charge {
 
     /// The same charge, without the check of this member's share under `pace: strict`.
     #[inline(always)]
-    pub fn ignoring_shares(self, ignores_shares: bool) -> Charge {
+    pub(crate) fn ignoring_shares(self, ignores_shares: bool) -> Charge {
         Charge {
             ignores_shares,
             ..self
@@ -233,12 +233,12 @@ impl DirtyRow {
         epoch & Self::TIMED != 0
     }
 
-    /// For each interval, in no particular order, the cluster time of its first local hit and the
-    /// number of local hits.
-    pub fn intervals(&self) -> impl Iterator<Item = (u64, u32)> + '_ {
+    /// For each interval, in no particular order, the time of its first local hit and the number of
+    /// local hits.
+    pub fn intervals(&self) -> impl Iterator<Item = (ClusterTime, u32)> + '_ {
         let counts = self.counts.iter().take(usize::from(self.n));
         counts
-            .map(|&(at, hits)| (at & !Self::TIMED, hits))
+            .map(|&(at, hits)| (ClusterTime::from_nanos(at & !Self::TIMED), hits))
             .filter(|(_, hits)| *hits > 0)
     }
 }

@@ -1,15 +1,12 @@
-//! Keeps the hits that do not make a whole unit yet, for windows whose limit exceeds 32 bits.
-//!
-//! Counts have 32 bits, so such a window counts in *units* of 100 hits or more. With a unit of 100,
-//! a charge of 250 hits adds 2 to the count and leaves a *remainder* of 50. The remainder is in the
-//! last word of the key's row, and verdicts include it, so one member is exact to the hit. It is
-//! not replicated, saved or kept beyond its bucket, so each member can lose less than one unit per
-//! bucket.
+//! Keeps the hits that do not make a whole unit yet, for windows whose limit exceeds 32 bits. With
+//! a unit of 100, a charge of 250 hits adds 2 to the count and leaves a *remainder* of 50. Verdicts
+//! include the remainder, so one member is exact to the hit. It is not replicated, saved or kept
+//! beyond its bucket, so each member can lose less than one unit per bucket.
 // defines: bud-2
 
 mod tallies;
 
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, RuleIdx};
 
 use crate::Table;
 use crate::charge::{Act, RowOp};
@@ -20,14 +17,14 @@ use crate::word::{Spot, tagged, tagged_count};
 
 impl<M: Mem> Table<M> {
     /// A key's remainder in the current epoch.
-    pub fn remainder(&self, rule: RuleIdx, key: Key, now_ns: u64) -> u32 {
+    pub fn remainder(&self, rule: RuleIdx, key: Key, now: ClusterTime) -> u32 {
         let Some(sub) = self.sub(rule).filter(|sub| unit_of(sub) > 1) else {
             return 0;
         };
-        let Some(spot) = self.live(sub, key, now_ns) else {
+        let Some(spot) = self.live(sub, key, now) else {
             return 0;
         };
-        let word = Remainder::in_word(sub, spot, sub.words - 1, sub.plan.epoch_of(now_ns));
+        let word = Remainder::in_word(sub, spot, sub.words - 1, sub.plan.epoch_of(now));
         word.count_in(self.mem.load(word.at))
     }
 
@@ -38,14 +35,14 @@ impl<M: Mem> Table<M> {
         rule: RuleIdx,
         key: Key,
         hits: u32,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<FailOpen> {
         let sub = self.sub(rule).filter(|sub| unit_of(sub) > 1 && hits > 0)?;
-        let spot = match self.live_or_claimed(sub, key, now_ns) {
+        let spot = match self.live_or_claimed(sub, key, now) {
             Ok(spot) => spot,
             Err(why) => return Some(why),
         };
-        let word = Remainder::in_word(sub, spot, sub.words - 1, sub.plan.epoch_of(now_ns));
+        let word = Remainder::in_word(sub, spot, sub.words - 1, sub.plan.epoch_of(now));
         let Some(units) = self.add_with_carry(sub, spot, word, hits, unit_of(sub)) else {
             // The row was evicted or freed since it was found.
             return Some(FailOpen::TableFull);
@@ -55,7 +52,7 @@ impl<M: Mem> Table<M> {
         if op.hits == 0 {
             return None;
         }
-        let (_, fail_open) = self.charge(sub, key, op, None, now_ns);
+        let (_, fail_open) = self.charge(sub, key, op, None, now);
         fail_open
     }
 

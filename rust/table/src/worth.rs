@@ -9,11 +9,13 @@ use crate::Table;
 use crate::layout::{REFS_A_WORD, RING, Sub};
 use crate::limits::OPEN_LIMIT;
 use crate::mem::Mem;
+use crate::row::EpochTime;
 use crate::word::{
     HeadFormat, Spot, TAT_MASK, epoch_ahead, tagged_count, tagged_epoch, tagged_is_of, tat_ahead,
 };
 use gabion_admit::period::FEW_HITS;
 use gabion_admit::{GcraPlan, WindowPlan};
+use gabion_rule::ClusterTime;
 
 /// The properties of a live row that decide its rank.
 #[derive(Clone, Copy, Debug)]
@@ -64,14 +66,20 @@ const RANK_DENIED: u64 = 1 << 42;
 impl<M: Mem> Table<M> {
     /// The rank of the row at `line_index`. A *dirty* row has hits that the gossip thread has not
     /// collected, which its eviction would lose for the whole cluster.
-    pub(crate) fn rank(&self, sub: &Sub, worth: &Worth, line_index: usize, now_ns: u64) -> u64 {
+    pub(crate) fn rank(
+        &self,
+        sub: &Sub,
+        worth: &Worth,
+        line_index: usize,
+        now: ClusterTime,
+    ) -> u64 {
         let hits = worth.hits.min(u32::MAX.into());
         let dirty = u64::from(self.is_dirty(line_index));
         // 50 hits in a dirty row with 3 epochs left rank 50 << 9 | 1 << 8 | 3.
         let mut rank = hits << 9 | dirty << 8 | worth.life.min(255);
         if worth.exhausted {
             rank += RANK_EXHAUSTED;
-            if self.denied_recently(sub, line_index, now_ns) {
+            if self.denied_recently(sub, line_index, now) {
                 rank += RANK_DENIED;
             }
         }
@@ -85,9 +93,9 @@ impl<M: Mem> Table<M> {
         plan: &WindowPlan,
         fmt: HeadFormat,
         spot: Spot,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Worth {
-        let view = self.view(sub, plan, fmt, spot, plan.split(now_ns));
+        let view = self.view(sub, plan, fmt, spot, EpochTime::of(plan, now));
         let closed = u64::from(plan.closed);
         // Whether the count in the head is still inside the window. A void head is far in the
         // future, after a clock step, and reads as empty.
@@ -115,7 +123,7 @@ impl<M: Mem> Table<M> {
             // Each key has its own limit, which the row does not store. So the row counts as
             // exhausted if it denied recently, and the bit length of its count stands for its
             // share. spec: adm-30
-            let denied = view.used > 0 && self.denied_recently(sub, spot.line_index, now_ns);
+            let denied = view.used > 0 && self.denied_recently(sub, spot.line_index, now);
             // 31 per bit spreads the 33 lengths of a 32-bit count over the shares from 0 to 1023.
             let bits = u64::from(u64::BITS - hits.leading_zeros());
             (denied, (bits * 31).min(1023))
@@ -149,9 +157,9 @@ impl<M: Mem> Table<M> {
         plan: &GcraPlan,
         fmt: HeadFormat,
         spot: Spot,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Worth {
-        let ahead = tat_ahead(spot.head & TAT_MASK, plan.ticks(now_ns));
+        let ahead = tat_ahead(spot.head & TAT_MASK, plan.ticks(now));
         let debt = plan.debt(ahead);
         let reading = plan.reading(debt);
         let generation = fmt.generation(spot.head);
@@ -199,9 +207,9 @@ impl<M: Mem> Table<M> {
     }
 
     /// Whether the row denied a request in this epoch or the last.
-    pub(crate) fn denied_recently(&self, sub: &Sub, line_index: usize, now_ns: u64) -> bool {
+    pub(crate) fn denied_recently(&self, sub: &Sub, line_index: usize, now: ClusterTime) -> bool {
         let (at, shift) = denial_at(sub, line_index);
-        let epoch = sub.plan.epoch_of(now_ns);
+        let epoch = sub.plan.epoch_of(now);
         [epoch, epoch.wrapping_sub(1)]
             .map(denial_mark)
             .contains(&(self.mem.load(at) >> shift & 0xf))

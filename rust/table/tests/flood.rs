@@ -2,7 +2,7 @@
 
 mod common;
 
-use common::{Random, SECOND_NS, START_NS, fixed, hit, key, sub};
+use common::{Random, SECOND_NS, START, fixed, hit, key, sub};
 use gabion_table::{RawMem, Table};
 
 const TABLE_BYTES: usize = 16 << 20;
@@ -27,9 +27,9 @@ fn exhausted_table() -> Table<RawMem> {
     let table = Table::private(TABLE_BYTES, &[sub(1, fixed(LIMIT))]).expect("room");
     for n in 0..EXHAUSTED {
         for _ in 0..LIMIT {
-            assert!(hit(&table, key(n), 1, START_NS), "key {n} has hits left");
+            assert!(hit(&table, key(n), 1, START), "key {n} has hits left");
         }
-        assert!(!hit(&table, key(n), 1, START_NS), "key {n} is exhausted");
+        assert!(!hit(&table, key(n), 1, START), "key {n} is exhausted");
     }
     table
 }
@@ -47,14 +47,14 @@ fn flood(keys: u64, times: u32) {
         // All within one window; a fail-open admission is what a full table gives.
         for _ in 0..times {
             assert!(
-                hit(&table, key(salt ^ n), 1, START_NS + 1),
+                hit(&table, key(salt ^ n), 1, START + 1),
                 "a new key is admitted"
             );
         }
         if n % 1_000 == 0 {
             let old = random.below(EXHAUSTED);
             assert!(
-                !hit(&table, key(old), 1, START_NS + 2),
+                !hit(&table, key(old), 1, START + 2),
                 "key {old} re-opened after {n}"
             );
         }
@@ -64,10 +64,7 @@ fn flood(keys: u64, times: u32) {
     }
     let end_bytes = resident_bytes();
     for old in 0..EXHAUSTED {
-        assert!(
-            !hit(&table, key(old), 1, START_NS + 3),
-            "key {old} re-opened"
-        );
+        assert!(!hit(&table, key(old), 1, START + 3), "key {old} re-opened");
     }
     println!(
         "flood of {keys}: resident {warm_bytes} -> {end_bytes} bytes, {:?}",
@@ -102,19 +99,19 @@ fn no_exhausted_key_reopens_while_a_hundred_million_keys_pass() {
 fn rows_of_a_million_silent_keys_are_reusable_at_once() {
     let table = Table::private(TABLE_BYTES, &[sub(1, fixed(LIMIT))]).expect("room");
     for n in 0..1_000_000 {
-        assert!(hit(&table, key(n), 1, START_NS), "a new key is admitted");
+        assert!(hit(&table, key(n), 1, START), "a new key is admitted");
     }
     let before = table.stats();
     // One idle window later every row has expired, without a sweep. Half the table fits exactly.
-    let later_ns = START_NS + SECOND_NS;
+    let later = START + SECOND_NS;
     let fresh = table.capacity(0) / 2;
     for n in 0..fresh {
         for _ in 0..LIMIT {
-            assert!(hit(&table, key(1 << 40 | n), 1, later_ns), "hits left");
+            assert!(hit(&table, key(1 << 40 | n), 1, later), "hits left");
         }
     }
     let reopened = (0..fresh)
-        .filter(|n| hit(&table, key(1 << 40 | n), 1, later_ns))
+        .filter(|n| hit(&table, key(1 << 40 | n), 1, later))
         .count();
     let after = table.stats();
     assert_eq!(reopened, 0, "every fresh key has a row and counts exactly");

@@ -12,8 +12,9 @@ use std::process::{Child, Command, Stdio};
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
-use common::{Random, SECOND_NS, START_NS, charge, fixed, key, strict, sub};
+use common::{Random, SECOND_NS, START, charge, fixed, key, strict, sub};
 use gabion_admit::Outcome;
+use gabion_rule::ClusterTime;
 use gabion_table::{RawMem, SubSpec, Table};
 use memmap2::MmapMut;
 
@@ -93,8 +94,8 @@ fn map_file(path: &std::path::Path) -> MmapMut {
     unsafe { MmapMut::map_mut(&file) }.expect("the shared mapping")
 }
 
-fn now_ns(round: u64) -> u64 {
-    START_NS + round * 8 * SECOND_NS
+fn time_of(round: u64) -> ClusterTime {
+    START + round * 8 * SECOND_NS
 }
 
 fn round_key(round: u64, n: u64) -> gabion_rule::Key {
@@ -137,7 +138,7 @@ fn killed_child() {
 fn decide_one(table: &Table<RawMem>, shared: &Control<'_>, round: u64, n: u64) {
     let k = round_key(round, n);
     let mut charges = [charge(0, k, 1), charge(1, k, 1)];
-    let allowed = table.decide(&mut charges, now_ns(round)).outcome == Outcome::Allowed;
+    let allowed = table.decide(&mut charges, time_of(round)).outcome == Outcome::Allowed;
     if charges.iter().any(|c| c.fail_open.is_some()) {
         shared.fail_opens().fetch_add(1, SeqCst);
     } else if allowed {
@@ -148,12 +149,12 @@ fn decide_one(table: &Table<RawMem>, shared: &Control<'_>, round: u64, n: u64) {
 }
 
 fn drive(table: &Table<RawMem>, round: u64, random: &mut Random) {
-    let now = now_ns(round);
+    let now = time_of(round);
     table.drain_dirty(16, now, &mut |row| {
         std::hint::black_box(row);
     });
     let k = round_key(round, REMOTE_FROM + random.below(KEYS - REMOTE_FROM));
-    table.publish_remote_or_claim(0, k, now / SECOND_NS, REMOTE_TOTAL, now);
+    table.publish_remote_or_claim(0, k, now.as_secs(), REMOTE_TOTAL, now);
     let mut cursor = random.next();
     table.scrub(&mut cursor, 4, now, &mut |row| {
         std::hint::black_box(row);
@@ -213,14 +214,14 @@ impl Family<'_> {
 
 /// Counts what a round left behind.
 fn verify(table: &Table<RawMem>, shared: &Control<'_>, round: u64, kills: u64) {
-    let now = now_ns(round);
+    let now = time_of(round);
     let mut unaccounted = 0;
     let mut own = std::collections::HashMap::new();
     let mut rows = 0;
     let mut cursor = 0;
     let capacity = usize::try_from(table.line_count()).expect("small");
     table.scrub(&mut cursor, capacity, now, &mut |row| {
-        if row.rule == 0 && row.counts[0].0 == now / SECOND_NS {
+        if row.rule == 0 && row.counts[0].0 == now.as_secs() {
             rows += 1;
             own.insert(row.key, u64::from(row.counts[0].1));
         }
@@ -282,8 +283,8 @@ fn stress(rounds: usize, kills_per_round: u64) {
         }
         let target = Family::progress(&family.shared) + 40_000;
         family.wait("after the kills", |s| {
-            let exhausted =
-                (0..KEYS).all(|n| table.read(0, round_key(round, n), now_ns(round)).remaining == 0);
+            let exhausted = (0..KEYS)
+                .all(|n| table.read(0, round_key(round, n), time_of(round)).remaining == 0);
             exhausted && Family::progress(s) >= target
         });
         let pause = round * 2 + 1;

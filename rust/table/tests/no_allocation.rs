@@ -5,7 +5,7 @@ mod common;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-use common::{SECOND_NS, START_NS, bucket, charge, fixed, key, strict, sub};
+use common::{SECOND_NS, START, bucket, charge, fixed, key, strict, sub};
 use gabion_admit::Outcome;
 use gabion_table::Table;
 
@@ -62,10 +62,10 @@ fn a_decision_allocates_nothing() {
             // Few keys first (warm rows, denials), then ever new ones until the table is full.
             let k = if n < 50_000 { key(n % 50) } else { key(n) };
             let mut charges = [charge(0, k, 1), charge(1, k, 1), charge(2, k, 1)];
-            let now_ns = START_NS + n * 20_000;
-            let denied = table.decide(&mut charges, now_ns).outcome == Outcome::Denied;
+            let now = START + n * 20_000;
+            let denied = table.decide(&mut charges, now).outcome == Outcome::Denied;
             outcomes[usize::from(denied)] += 1;
-            std::hint::black_box(table.read(1, k, now_ns));
+            std::hint::black_box(table.read(1, k, now));
         }
     });
     assert!(
@@ -83,13 +83,13 @@ fn the_driver_side_allocates_nothing() {
     let mut rows = 0u64;
     let seen = allocations(|| {
         for n in 0..1_000u64 {
-            common::hit(&table, key(n), 1, START_NS);
+            common::hit(&table, key(n), 1, START);
         }
-        table.drain_dirty(10_000, START_NS, &mut |_| rows += 1);
-        table.scrub(&mut cursor, 10_000, START_NS, &mut |_| rows += 1);
-        let epoch = START_NS / SECOND_NS;
-        table.publish_remote(0, key(1), epoch, 5, START_NS);
-        table.publish_remote_or_claim(0, key(5_000), epoch, 5, START_NS);
+        table.drain_dirty(10_000, START, &mut |_| rows += 1);
+        table.scrub(&mut cursor, 10_000, START, &mut |_| rows += 1);
+        let epoch = START.as_nanos() / SECOND_NS;
+        table.publish_remote(0, key(1), epoch, 5, START);
+        table.publish_remote_or_claim(0, key(5_000), epoch, 5, START);
     });
     assert!(rows >= 1_000, "{rows} rows");
     assert_eq!(seen, 0);

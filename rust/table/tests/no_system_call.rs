@@ -5,7 +5,7 @@ mod common;
 
 use std::process::Command;
 
-use common::{START_NS, charge, fixed, key, strict, sub};
+use common::{START, charge, fixed, key, strict, sub};
 use gabion_table::Table;
 
 const CHILD: &str = "GABION_TABLE_TRACED_CHILD";
@@ -23,7 +23,7 @@ fn decide_between_marks() {
         for n in from..from + 20_000 {
             let k = key(n % 5_000);
             let mut charges = [charge(0, k, 1), charge(1, k, 1)];
-            std::hint::black_box(table.decide(&mut charges, START_NS + n * 10_000));
+            std::hint::black_box(table.decide(&mut charges, START + n * 10_000));
         }
     };
     mark();

@@ -1,13 +1,8 @@
 //! The grants section, which carries the messages of `pace: exact` and of slots. spec: wire-93
 //!
-//! Under `pace: exact`, one member *owns* each key. Another member sends it an *ask* for hits, gets
-//! a grant or a denial as the answer, and later releases the grant. Members also tell each other
-//! which limiters are exact and which members are owners. A *slot* is the weight that a request in
-//! flight holds on a key, and a *gauge* is the sum of one member's slots for a key.
-//!
-//! These messages must arrive in order, so each section is a [`Segment`] of a numbered stream, and
-//! acknowledges the stream in the other direction. A message is a tag byte and its fields. spec:
-//! wire-94
+//! The messages must arrive in order, so each section is a [`Segment`] of a numbered stream, and
+//! acknowledges the stream in the other direction. A message is a tag byte and its fields.
+//! spec: wire-94
 //!
 //! The section is sent only to members whose status says that they have exact rules or slots.
 
@@ -60,8 +55,8 @@ pub struct Segment {
 
 /// A message about ownership, a grant or a gauge.
 ///
-/// A *limiter* is a rule's set of counters, and a `counter` is a limiter's name with a key. The
-/// `id` of an ask is chosen by the asking member, and later messages about that ask repeat it.
+/// A `counter` is a limiter's name with a key. The `id` of an ask is chosen by the asking member,
+/// and later messages about that ask repeat it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[allow(missing_docs)] // the fields are specified in wire-94
 pub enum Message {
@@ -107,9 +102,9 @@ pub enum Message {
     /// Ends an ask, or with id 0 the key's oldest shared grant. `charged` says whether the request
     /// used the hits.
     ///
-    /// `counts` are the sender's totals for the key, in the epoch (time bucket) of `at_ns` and the
-    /// next, so the owner learns of the hits as the grant ends. `cost` is the request's real cost,
-    /// and replaces the granted hits unless it is 0.
+    /// `counts` are the sender's totals for the key, in the epoch of `at_ns` and the next, so the
+    /// owner learns of the hits as the grant ends. `cost` is the request's real cost, and replaces
+    /// the granted hits unless it is 0.
     Release {
         id: u64,
         counter: (u64, Key),
@@ -200,31 +195,35 @@ impl Message {
             } => out.varints(&[id, used, reset_ns, wait_ns]),
             Message::Release {
                 id,
-                counter,
+                counter: (name, key),
                 at_ns,
                 counts: [count, next],
                 cost,
                 ..
             } => {
-                write_counter(counter, out);
+                write_counter(name, key, out);
                 out.varints(&[id, at_ns, count.into(), next.into(), cost.into()]);
             }
             Message::Ask {
                 id,
-                counter,
+                counter: (name, key),
                 hits,
                 limit,
                 ..
             } => {
-                write_counter(counter, out);
+                write_counter(name, key, out);
                 out.varints(&[id, hits.into(), limit.into()]);
             }
             Message::Gauge { id, weight } => {
                 out.u64(id);
                 out.varint(weight.into());
             }
-            Message::Confirm { counter, token, .. } => {
-                write_counter(counter, out);
+            Message::Confirm {
+                counter: (name, key),
+                token,
+                ..
+            } => {
+                write_counter(name, key, out);
                 out.varint(token);
             }
         }
@@ -277,8 +276,7 @@ impl Message {
     }
 }
 
-fn write_counter(counter: (u64, Key), out: &mut Sink<'_>) {
-    let (name, key) = counter;
+fn write_counter(name: u64, key: Key, out: &mut Sink<'_>) {
     out.u64(name);
     out.key(key);
 }
@@ -317,7 +315,9 @@ mod tests {
     fn every_message_round_trips_at_its_largest_and_truncated_ones_are_refused() {
         let key = Key::from_bytes([0xa5; 12]);
         let body = |tag: u8| {
-            let (name, big, word) = ([7; 8], [[0xff; 9].as_slice(), &[1]].concat(), [0xff; 4]);
+            let name = [7; 8];
+            let big = [[0xff; 9].as_slice(), &[1]].concat();
+            let word = [0xff; 4];
             let small = [word.as_slice(), &[0x0f]].concat();
             let fields: &[&[u8]] = match tag {
                 1..=3 => &[],

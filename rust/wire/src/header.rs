@@ -1,8 +1,4 @@
-//! The header of a frame, the UDP datagram in which cluster members gossip.
-//!
-//! The header says who sent the frame and when. A receiver reads it first, with `peek_header`, so
-//! that it can drop noise and other clusters' frames before it checks the signature. The layout is
-//! as follows, where a number is a size in bytes and `v` is a varint:
+//! The header of a frame. In its layout, a number is a size in bytes and `v` is a varint:
 //!
 //! ```text
 //! version 1, flags 1, cluster 4, node 8, incarnation 8, session v, seq v, sent_at_us v
@@ -22,7 +18,7 @@ use crate::varint::{Cursor, Sink};
 pub const VERSION: u8 = 0x11;
 
 /// Flag: a trailer (key id and MAC) ends the frame.
-pub const FLAG_SIGNED: u8 = 0x01;
+pub(crate) const FLAG_SIGNED: u8 = 0x01;
 
 /// Flag: the sender does not know the receiver yet, and the frame may hold only a `Hello`, the
 /// handshake message. Its MAC is not bound to a receiver, so it proves only that the sender has the
@@ -48,7 +44,7 @@ const FLAGS_CRITICAL: u8 = 0xf0;
 pub struct Header {
     /// Layout and revision. This release sends [`VERSION`].
     pub version: u8,
-    /// The caller sets [`FLAG_WANT_ACK`] and [`FLAG_SPARSE`], and the writer sets [`FLAG_SIGNED`].
+    /// The caller sets [`FLAG_WANT_ACK`] and [`FLAG_SPARSE`], and the writer sets `FLAG_SIGNED`.
     /// [`FLAG_INTRODUCTION`] follows from the receiver in a signed frame, and is otherwise the
     /// caller's.
     pub flags: u8,
@@ -56,16 +52,15 @@ pub struct Header {
     pub cluster: u32,
     /// Sender's node id; never 0.
     pub node: u64,
-    /// Sender's incarnation, which tells the runs of one node id apart. It lasts as long as the
-    /// memory that holds the sender's counters.
+    /// Sender's [incarnation](crate::Origin::incarnation).
     pub incarnation: u64,
     /// Increases whenever the sender's gossip restarts within one incarnation, as after a reload.
     pub session: u32,
     /// Sequence number of the frame among those to this receiver in this session; starts at 1; at
     /// most [`crate::limits::MAX_SEQ`].
     pub seq: u64,
-    /// Sender's cluster clock (the time that members keep in step) when it wrote the frame,
-    /// microseconds of Unix time; at most [`crate::limits::MAX_SENT_AT_US`].
+    /// Sender's cluster time when it wrote the frame, microseconds of Unix time; at most
+    /// [`crate::limits::MAX_SENT_AT_US`].
     pub sent_at_us: u64,
 }
 
@@ -139,7 +134,8 @@ impl Header {
 }
 
 /// Parses and validates the header alone: length, version, flags and field ranges. A receiver does
-/// this first. spec: wire-60
+/// this first, so that it can drop noise and other clusters' frames before it checks the signature.
+/// spec: wire-60
 ///
 /// # Errors
 /// [`WireError::TooShort`], [`WireError::TooLong`], [`WireError::BadVersion`],

@@ -1,10 +1,10 @@
 //! The codec for gossip frames, specified in `docs/spec/wire.md`. It does no I/O.
 //!
-//! A frame is a header, sections and an optional signature, at most [`MAX_FRAME_BYTES`] in all.
-//! [`FrameWriter`] writes one into a caller's buffer. [`decode`] reads one in place, and returns a
-//! valid frame or a named [`WireError`] for any input, without panicking or allocating. Only the
-//! parsing of a [control section](Section::is_control) allocates. A frame without such sections
-//! re-encodes to the same bytes.
+//! A *frame*, one UDP datagram, is a header, sections and an optional signature, at most
+//! [`MAX_FRAME_BYTES`] in all. [`FrameWriter`] writes one into a caller's buffer. [`decode`] reads
+//! one in place, and returns a valid frame or a named [`WireError`] for any input, without
+//! panicking or allocating. Only the parsing of a [control section](Section::is_control) allocates.
+//! A frame without such sections re-encodes to the same bytes.
 //!
 //! The only per-peer state here is the [`ReplayWindow`]; the caller decides which peers to trust. A
 //! receiver runs the checks in this order (`[wire-60]`): [`peek_header`] (length, version),
@@ -54,16 +54,14 @@ pub use envelope::{Envelope, Piece};
 pub use error::{WireError, WriteError};
 pub use former::{FormerKey, write_former};
 pub use grants::{Message, Segment};
-pub use header::{
-    FLAG_INTRODUCTION, FLAG_SIGNED, FLAG_SPARSE, FLAG_WANT_ACK, Header, VERSION, peek_header,
-};
+pub use header::{FLAG_INTRODUCTION, FLAG_SPARSE, FLAG_WANT_ACK, Header, VERSION, peek_header};
 pub use limits::MAX_FRAME_BYTES;
 pub use lookups::{LookupDigest, write_lookups};
 pub use manual::{ManualBytes, ManualEntry};
 pub use names::write_names;
 pub use parcels::{Answer, Parcel, Release, write_parcels};
 pub use register::{FlagEntry, GenerationEntry};
-pub use replay::{ReplayWindow, SeqWindow};
+pub use replay::ReplayWindow;
 pub use section::{Section, SectionKind};
 pub use spread::{Spread, SpreadCounts, SpreadKeys, SpreadRow, WholeDigest, encode_spread};
 pub use status::{LeaseRole, OLDEST_RELEASE, RELEASE, RELEASE_WITH_ALLOWLIST, Status};

@@ -1,16 +1,13 @@
-//! The size and range limits of the wire format.
-//!
-//! Members gossip in frames: UDP datagrams with a header, *sections* and, if signed, a *trailer*.
-//! Writers and readers check the same constants, so a frame that one member writes is never out of
-//! range for another. A cluster may mix releases, so raising a limit on the contents of a frame
-//! would make older members drop frames.
+//! The size and range limits of the wire format, which writers and readers both check. A cluster
+//! may mix releases, so raising a limit on the contents of a frame would make older members drop
+//! frames.
 
 /// Largest frame, trailer included. Fits the IPv6 minimum MTU of 1,280 bytes with 40 bytes of IPv6
 /// and 8 bytes of UDP header. spec: wire-1
 pub const MAX_FRAME_BYTES: usize = 1200;
 
 /// Bytes of the fixed part of the header: version, flags, cluster, node, incarnation.
-pub const HEADER_FIXED_BYTES: usize = 22;
+pub(crate) const HEADER_FIXED_BYTES: usize = 22;
 
 /// Smallest frame: the fixed part and three one-byte varints (session, seq, sent-at).
 pub const MIN_FRAME_BYTES: usize = HEADER_FIXED_BYTES + 3;
@@ -19,7 +16,7 @@ pub const MIN_FRAME_BYTES: usize = HEADER_FIXED_BYTES + 3;
 pub const TRAILER_BYTES: usize = 1 + MAC_BYTES;
 
 /// Bytes of the message authentication code (HMAC-SHA256 cut to 128 bits).
-pub const MAC_BYTES: usize = 16;
+pub(crate) const MAC_BYTES: usize = 16;
 
 /// Most sections in one frame, which bounds the work per frame. spec: wire-13
 pub const MAX_SECTIONS_PER_FRAME: usize = 128;
@@ -42,23 +39,21 @@ pub const KEY_BYTES: usize = 12;
 pub const MAX_PARTITIONS_LOG2: u8 = 20;
 
 /// Width of the replay window in frames, the newest included. spec: wire-70
-pub const REPLAY_WINDOW_FRAMES: u32 = 128;
+pub(crate) const REPLAY_WINDOW_FRAMES: u32 = 128;
 
 /// Most signing keys in one key ring.
-pub const MAX_KEYS: usize = 8;
+pub(crate) const MAX_KEYS: usize = 8;
 
 /// Shortest key: 128 bits.
-pub const MIN_KEY_BYTES: usize = 16;
+pub(crate) const MIN_KEY_BYTES: usize = 16;
 
 /// Longest key. HMAC hashes longer keys first, so they would be no stronger.
-pub const MAX_KEY_BYTES: usize = 64;
+pub(crate) const MAX_KEY_BYTES: usize = 64;
 
-/// Largest version of a flag, an operator's switch for rules: 48 bits of milliseconds last 8,900
-/// years. spec: wire-47
+/// Largest version of a flag: 48 bits of milliseconds last 8,900 years. spec: wire-47
 pub const MAX_FLAG_VERSION: u64 = (1 << 48) - 1;
 
-/// Largest ordinal of a member, the index that gives it a fixed share of a limit under
-/// `pace: strict`.
+/// Largest [ordinal](crate::Section::Ordinal) of a member.
 pub const MAX_ORDINAL: u32 = 65_534;
 
 /// Largest percentage that a flag can be set to.

@@ -1,10 +1,8 @@
 //! Replay protection: a sliding window over the sequence numbers received from a peer.
 //!
-//! A signature shows who wrote a gossip frame, but not that it is new. Each sender therefore
-//! numbers its frames, from 1 in each *session* (one run of its gossip), and the receiver accepts
-//! each number once. UDP can reorder frames, so the receiver keeps a bitmap of the latest 128
-//! numbers instead of only the highest. The same bitmap tells the sender, in an `Ack`, which frames
-//! have arrived.
+//! A signature shows who wrote a frame, but not that it is new, so the receiver accepts each
+//! sequence number once. UDP can reorder frames, so it keeps a bitmap of the latest 128 numbers
+//! instead of only the highest.
 
 use crate::body::Ack;
 use crate::error::WireError;
@@ -14,7 +12,7 @@ use crate::limits::REPLAY_WINDOW_FRAMES;
 /// A sliding set of the newest `WIDTH` (1 to 128) sequence numbers, each accepted at most once.
 /// Older numbers are rejected, because they cannot be distinguished from replays. spec: wire-70
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SeqWindow<const WIDTH: u32> {
+struct SeqWindow<const WIDTH: u32> {
     largest: u64,
     /// Bit i: `largest - i` was accepted. After 5 and 7 it is `0b101`, and 8 makes it `0b1011`.
     accepted: u128,
@@ -34,7 +32,7 @@ impl<const WIDTH: u32> SeqWindow<WIDTH> {
     };
 
     /// An empty window.
-    pub fn new() -> Self {
+    fn new() -> Self {
         SeqWindow {
             largest: 0,
             accepted: 0,
@@ -42,7 +40,7 @@ impl<const WIDTH: u32> SeqWindow<WIDTH> {
     }
 
     /// The largest number accepted; 0 before the first.
-    pub fn largest(&self) -> u64 {
+    fn largest(&self) -> u64 {
         self.largest
     }
 
@@ -50,7 +48,7 @@ impl<const WIDTH: u32> SeqWindow<WIDTH> {
     ///
     /// # Errors
     /// [`WireError::Replayed`] or [`WireError::TooOld`].
-    pub fn check(&self, seq: u64) -> Result<(), WireError> {
+    fn check(&self, seq: u64) -> Result<(), WireError> {
         if self.accepted == 0 || seq > self.largest {
             return Ok(());
         }
@@ -68,7 +66,7 @@ impl<const WIDTH: u32> SeqWindow<WIDTH> {
     ///
     /// # Errors
     /// [`WireError::Replayed`] or [`WireError::TooOld`]; the window is unchanged.
-    pub fn accept(&mut self, seq: u64) -> Result<(), WireError> {
+    fn accept(&mut self, seq: u64) -> Result<(), WireError> {
         self.check(seq)?;
         if self.accepted == 0 {
             self.largest = seq;
@@ -90,7 +88,7 @@ impl<const WIDTH: u32> SeqWindow<WIDTH> {
 
     /// Bit i: `largest - 1 - i` was accepted. Numbers below 1 were never sent and count as
     /// accepted, which keeps acks short at the start of a session. spec: wire-31
-    pub fn taken_before(&self) -> u64 {
+    fn taken_before(&self) -> u64 {
         // After 1 and 3, `seen` is 0b10. Only two frames precede 3, so `never_sent` is !0b11.
         let seen = u64::try_from((self.accepted >> 1) & u128::from(u64::MAX)).unwrap_or(u64::MAX);
         let sent_before = self.largest.saturating_sub(1);
@@ -105,9 +103,9 @@ impl<const WIDTH: u32> SeqWindow<WIDTH> {
 
 /// The replay window for one session of a peer. spec: wire-71
 ///
-/// A session is identified by the peer's incarnation (one life of its counters) and a number.
-/// Frames of any other session are rejected. The caller replaces the window once a new session has
-/// echoed the caller's handshake nonce, which a recorded frame cannot do.
+/// A session is identified by the peer's incarnation and a number. Frames of any other session are
+/// rejected. The caller replaces the window once a new session has echoed the caller's handshake
+/// nonce, which a recorded frame cannot do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplayWindow {
     incarnation: u64,
@@ -185,7 +183,8 @@ mod tests {
                 continue;
             }
             for seq in 1..=numbers {
-                let (mut w, mut t) = (window, accepted.clone());
+                let mut w = window;
+                let mut t = accepted.clone();
                 let before = w;
                 let expected = oracle(&mut t, u64::from(W), seq);
                 assert_eq!(w.check(seq), expected);

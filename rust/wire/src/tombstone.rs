@@ -1,10 +1,7 @@
 //! The tombstones section: key resets and retired origins. spec: wire-91
 //!
 //! Replicated counts merge by maximum, so a count that one member deleted would come back from any
-//! peer. A *tombstone* is replicated instead, and tells every member what no longer counts. It
-//! either forgives the hits of a key that an operator has reset, or retires an origin whose counts
-//! were *compacted*: added to the *archive*, one count per key for all departed members, so that
-//! each no longer needs memory of its own.
+//! peer. A tombstone is replicated instead, and tells every member what no longer counts.
 
 use gabion_rule::Key;
 
@@ -35,7 +32,8 @@ pub struct KeyReset {
     pub until_ms: u64,
 }
 
-/// Records that a departed origin's counts have been merged into the archive.
+/// Records that a departed origin's counts have been merged into the *archive*, which has one count
+/// per key for all departed members, so that each no longer needs memory of its own.
 ///
 /// Two reserved node ids reuse this record for other purposes, which this module does not
 /// interpret. One retires a whole range of origins, from the incarnation in `origin` up to `at_ms`.
@@ -135,13 +133,11 @@ mod tests {
     #[test]
     fn tombstones_round_trip_and_truncated_ones_are_refused() {
         let [limiter, epoch, forgiven, at_ms, until_ms] = [0, 1, 2, 3, 4].map(|n| u64::MAX - n);
-        let (key, origin) = (
-            Key::new(1, 2),
-            Origin {
-                node: 3,
-                incarnation: 4,
-            },
-        );
+        let key = Key::new(1, 2);
+        let origin = Origin {
+            node: 3,
+            incarnation: 4,
+        };
         for tombstone in [
             Tombstone::Reset(KeyReset {
                 key,

@@ -309,7 +309,7 @@ impl Findings {
     /// if many requests lacked its key. It is `suspect` if many requests matched no rule at all,
     /// since those may have been meant for it. Otherwise it is just `waiting` for traffic.
     fn of_unmatched<I: Instance>(&mut self, instance: &I, summary: &Summary) {
-        let now_ns = instance.now_ns();
+        let now = instance.now();
         let unmatched = Limit::all(instance).filter(|limit| {
             limit.rule.is_some_and(|rule| rule.mode != Mode::Disabled)
                 && instance.last_match_s(limit.index).is_none()
@@ -324,7 +324,7 @@ impl Findings {
         // Counts are replicated, so a rule with live keys is in use at another member.
         let unused = others
             .into_iter()
-            .filter(|limit| limit.live_keys(now_ns, 0) == 0);
+            .filter(|limit| limit.live_keys(now, 0) == 0);
         // If a rule's conditions have rejected requests, then requests do reach it, and its domain
         // is right.
         let (suspect, waiting): (Vec<_>, Vec<_>) = unused.partition(|limit| {
@@ -361,7 +361,7 @@ impl Findings {
         let (Some(keys), Some(events)) = (keys, instance.events()) else {
             return;
         };
-        let now_ms = instance.now_ns() / 1_000_000;
+        let now_ms = instance.now().as_millis();
         // `missed` is set if no sampled request had a client's address. `ignored` is set if the
         // policy has a second way to find that address, which bans do not use.
         let missed = events.history().why_all_are_missed();
@@ -382,7 +382,7 @@ impl Findings {
     /// Notes the rules that have had no request lately. This is only a note, because a proxy that
     /// has stopped sending a rule's descriptor cannot be told from a lack of traffic.
     fn of_idle(&mut self, instance: &impl Instance) {
-        let now_s = instance.now_ns() / 1_000_000_000;
+        let now_s = instance.now().as_secs();
         let idle = Limit::all(instance).filter(|limit| {
             let last_match_s = instance.last_match_s(limit.index);
             limit.rule.is_some() && last_match_s.is_some_and(|last_s| last_s + IDLE_S < now_s)

@@ -134,7 +134,7 @@ fn busiest<A: Admin>(admin: &A, limits: &[Limit<'_, A::Mem>], survey: &Survey) -
             per_rule: BUSIEST_SHOWN,
             most: u8::MAX,
         };
-        for busy in sketches.busiest(&question, &BTreeSet::new(), gabion_driver::monotonic_ns()) {
+        for busy in sketches.busiest(&question, &BTreeSet::new(), gabion_driver::monotonic_now()) {
             add(
                 busy.counters,
                 busy.generation,

@@ -194,7 +194,7 @@ pub(crate) fn page(
         "total": all.len(),
         "client": client,
         "is_client_first": !is_other_key,
-        "now_unix_s": admin.now_ns() / 1_000_000_000,
+        "now_unix_s": admin.now().as_secs(),
     });
     Ok(Response::json(200, &page))
 }

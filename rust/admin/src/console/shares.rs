@@ -8,7 +8,7 @@
 use std::time::Instant;
 
 use gabion_rule::own_limits::{self, OwnLimit};
-use gabion_rule::{Key, Rule};
+use gabion_rule::{ClusterTime, Key, Rule};
 use gabion_table::Mem;
 use gabion_table::in_flight::Slots as _;
 use serde_json::{Value, json};
@@ -54,7 +54,7 @@ impl Histogram {
         limit: &Limit<'_, M>,
         rule: &Rule,
         slots: Option<&Usage>,
-        now_ns: u64,
+        now: ClusterTime,
     ) {
         let Some((table, at)) = limit.state.table else {
             return;
@@ -62,7 +62,7 @@ impl Histogram {
         let has_refunds = table.has_refunds(at);
         self.scanned = table.each_key(at, ROWS_PER_PAGE, |key| {
             let is_refund = has_refunds
-                && (key == Key::REFUND_MARK || table.read(at, key.refunded(), now_ns).used > 0);
+                && (key == Key::REFUND_MARK || table.read(at, key.refunded(), now).used > 0);
             if is_refund {
                 return;
             }
@@ -71,16 +71,16 @@ impl Histogram {
                 // a marker that drains over time. The fullest marker is that of the latest plan.
                 // The scan also visits those extra rows, but they have no plans and add nothing.
                 let mut latest = None;
-                table.each_plan(at, key, now_ns, &mut |plan, marked| {
+                table.each_plan(at, key, now, &mut |plan, marked| {
                     latest = latest.max(Some((marked, plan.row(key))));
                 });
                 if let Some((_, row)) = latest {
-                    let reading = table.read(at, row, now_ns);
+                    let reading = table.read(at, row, now);
                     self.add(reading.used, reading.limit.into());
                 }
                 return;
             }
-            let used = used(limit, slots, key, None, now_ns).unwrap_or(0);
+            let used = used(limit, slots, key, None, now).unwrap_or(0);
             if rule.tiers.is_some() {
                 self.add_tiered(limit, rule, key, used);
             } else {
@@ -151,7 +151,7 @@ pub(crate) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Re
         Some(slots) if rule.is_concurrency() => {
             histogram.add_slots(limit.counter_name, rule, &slots)
         }
-        slots => histogram.add_counters(&limit, rule, slots.as_ref(), admin.now_ns()),
+        slots => histogram.add_counters(&limit, rule, slots.as_ref(), admin.now()),
     }
     let shares = histogram.keys.iter().enumerate();
     let shares = shares.filter(|(_, keys)| **keys > 0);

@@ -19,7 +19,7 @@ use crate::instance::Instance;
 /// counters on the wire, in hexadecimal.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ExactReport {
+pub(crate) struct ExactReport {
     /// The requests that have waited for an owner, by result.
     pub decisions: NamedCounts,
     /// How long a request now waits for one owner.
@@ -39,7 +39,7 @@ pub struct ExactReport {
 /// A member that owns keys.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct OwnerReport {
+pub(crate) struct OwnerReport {
     /// The id from which its rank for each key is computed, in hexadecimal. The member with the
     /// highest rank owns the key.
     pub member: String,
@@ -52,7 +52,7 @@ pub struct OwnerReport {
 /// The state of one exact rule.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct LimiterReport {
+pub(crate) struct LimiterReport {
     /// Why the rule is not exact at present, if it is not.
     pub reason: Option<String>,
     /// The positions in [`ExactReport::owners`] of the members that lack the rule.
@@ -61,7 +61,7 @@ pub struct LimiterReport {
 
 impl ExactReport {
     /// Reads [`Instance::exact`]; `None` unless the member asks owners. Call it once for a page.
-    pub fn of(instance: &impl Instance) -> Option<Self> {
+    pub(crate) fn of(instance: &impl Instance) -> Option<Self> {
         let json = instance.exact();
         (!json.is_null()).then(|| read_leniently(json))
     }

@@ -38,7 +38,7 @@ impl<'a> Clients<'a> {
             Some(Clients {
                 keys: limit.denied_keys()?,
                 hasher,
-                now_ms: admin.now_ns() / 1_000_000,
+                now_ms: admin.now().as_millis(),
             })
         })
     }

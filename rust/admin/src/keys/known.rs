@@ -194,7 +194,7 @@ impl Listed {
             manual: BTreeMap::new(),
             surveyed: BTreeMap::new(),
             reader: Reader::Trusted,
-            now_ms: instance.now_ns() / 1_000_000,
+            now_ms: instance.now().as_millis(),
         }
     }
 
@@ -309,13 +309,8 @@ fn sampled<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>) -> BTreeMap<Key, Know
     let Some(sketches) = admin.samples().and_then(|samples| samples.keys.as_ref()) else {
         return all;
     };
-    let mono_ns = gabion_driver::monotonic_ns();
-    let top = sketches.top(
-        &limit.identity,
-        limit.state.generation,
-        KEYS_PER_RULE,
-        mono_ns,
-    );
+    let mono = gabion_driver::monotonic_now();
+    let top = sketches.top(&limit.identity, limit.state.generation, KEYS_PER_RULE, mono);
     for used in top.keys {
         let mut known = Known::new(used.key, used.text, used.limit);
         known.hits = used.hits;

@@ -186,7 +186,7 @@ fn recorded_limit(rule: &Rule, known: &Known) -> OwnLimit {
 fn latest_scale<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, key: Key) -> Option<u32> {
     let (table, at) = limit.state.table?;
     let mut plans = Vec::new();
-    table.each_plan(at, key, admin.now_ns(), &mut |plan, marked| {
+    table.each_plan(at, key, admin.now(), &mut |plan, marked| {
         plans.push((plan.scale, marked));
     });
     let greatest = plans.iter().map(|(_, marked)| *marked).max()?;

@@ -362,7 +362,7 @@ impl<'a> Target<'a> {
             }
             // An id alone does not say which rule it belongs to, unless that rule has counted it.
             (None, Some((text, key))) => {
-                if !is_only && table.read(at, key, admin.now_ns()).used == 0 {
+                if !is_only && table.read(at, key, admin.now()).used == 0 {
                     return None;
                 }
                 (text, Keys::of_id(key))
@@ -429,7 +429,8 @@ impl<'a> Target<'a> {
                 domain: self.domain?.as_bytes(),
                 entries: &borrowed(entries),
             };
-            let (key, other) = call.keys(hasher, limit.state.table?, admin.now_ns());
+            let (table, at) = limit.state.table?;
+            let (key, other) = call.keys(hasher, table, at, admin.now());
             return Some(Keys { key, other });
         }
         let rules = admin.rules();
@@ -598,13 +599,13 @@ pub(crate) fn is_banned(limit: &Limit<'_, impl Mem>, key: Key, now_ms: u64) -> b
 /// Whether a key has hits, slots, recent denials or a ban.
 pub(crate) fn is_counted<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, key: Key) -> bool {
     let table = limit.state.table;
-    let now_ns = admin.now_ns();
+    let now = admin.now();
     table.is_some_and(|(table, at)| {
-        let mut rows = table.keys_of(at, key, now_ns).into_iter();
-        rows.any(|row| table.read(at, row, now_ns).used > 0)
+        let mut rows = table.keys_of(at, key, now).into_iter();
+        rows.any(|row| table.read(at, row, now).used > 0)
     }) || admin.slots().is_some_and(|slots| slots.of_key(key) > 0)
-        || denials(limit, key).any(|entry| entry.is_listed(now_ns / 1_000_000))
-        || has_manual(limit, Kind::Ban, key, now_ns / 1_000_000)
+        || denials(limit, key).any(|entry| entry.is_listed(now.as_millis()))
+        || has_manual(limit, Kind::Ban, key, now.as_millis())
 }
 
 /// Whether a text has the `***` that stands for a credential.

@@ -4,7 +4,7 @@
 use gabion_observe::sampling::text::{FNV_START, fnv1a};
 
 /// The maximum length of a label value, in bytes.
-pub const LABEL_BYTES: usize = 64;
+const LABEL_BYTES: usize = 64;
 
 /// Returns `name` as a label value. A long name is truncated and ends in a hash of the whole.
 pub fn label(name: &str) -> String {
@@ -15,7 +15,7 @@ pub fn label(name: &str) -> String {
 }
 
 /// Like [`label`], for descriptor values. `hash` must cover all the values.
-pub fn values_label(text: &str, hash: u64) -> String {
+pub(crate) fn values_label(text: &str, hash: u64) -> String {
     if text.len() <= LABEL_BYTES {
         return text.to_owned();
     }
@@ -38,7 +38,8 @@ mod tests {
     #[test]
     fn long_names_are_truncated_and_stay_distinct() {
         assert_eq!(label("short"), "short");
-        let (a, b) = ("ü".repeat(100) + "a", "ü".repeat(100) + "b");
+        let a = "ü".repeat(100) + "a";
+        let b = "ü".repeat(100) + "b";
         assert!(label(&a).len() <= LABEL_BYTES && label(&a).starts_with("üüü"));
         assert_ne!(label(&a), label(&b));
         assert_eq!(

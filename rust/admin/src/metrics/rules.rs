@@ -21,11 +21,11 @@ use crate::instance::{Instance, Limit, override_name};
 use crate::slots::{LEASE_RESULTS, Usage};
 
 /// A counter's name, help text and accessor.
-pub type RuleCounter = (&'static str, &'static str, fn(&RuleCounts) -> u64);
+pub(crate) type RuleCounter = (&'static str, &'static str, fn(&RuleCounts) -> u64);
 
 /// The counters of a rule's decisions.
 #[rustfmt::skip]
-pub const RULE_COUNTERS: [RuleCounter; 5] = [
+pub(crate) const RULE_COUNTERS: [RuleCounter; 5] = [
     ("allowed", "Requests that the rule admitted", |c| c.allowed),
     ("denied", "Requests that the rule denied", |c| c.denied),
     ("near_limit", "Requests admitted with 80% or more of the limit used", |c| c.near_limit),
@@ -159,8 +159,8 @@ pub(super) fn gather(
     table_rows: u64,
 ) -> Vec<Series> {
     let rules = instance.rules();
-    let now_ns = instance.now_ns();
-    let rows_max = Limit::scan_budget(Limit::all(instance), now_ns);
+    let now = instance.now();
+    let rows_max = Limit::scan_budget(Limit::all(instance), now);
     // Prometheus rejects a page that repeats a set of labels.
     let mut taken = BTreeSet::from([(OTHERS.to_owned(), OTHERS.to_owned())]);
     let units = instance.overrides().iter();
@@ -189,7 +189,7 @@ pub(super) fn gather(
             shared.get_or_insert_with(|| Series::named(OTHERS.to_owned(), OTHERS.to_owned()))
         };
         series.add_totals(&limit);
-        series.live += limit.live_keys(now_ns, rows_max);
+        series.live += limit.live_keys(now, rows_max);
         if let Some(exact) = Exactness::of(rules, exact, limit.index) {
             series.is_exact = Some(series.is_exact != Some(false) && exact.reason().is_none());
         }
@@ -382,7 +382,7 @@ pub(super) fn write_exact(
 
 /// Counts the keys that rules have banned. This scans the table of denied keys.
 fn banned_by_scope(instance: &impl Instance) -> BTreeMap<Scope, u64> {
-    let now_ms = instance.now_ns() / 1_000_000;
+    let now_ms = instance.now().as_millis();
     let mut counts = BTreeMap::new();
     if let Some(keys) = Limit::all(instance).find_map(|limit| limit.denied_keys()) {
         for entry in keys.entries(now_ms) {

@@ -5,7 +5,9 @@ use std::fmt;
 
 use gabion_pipeline::stats::RuleCounts;
 
-use super::{OTHERS, Page, RULE_COUNTERS, label, values_label};
+use super::label::values_label;
+use super::rules::RULE_COUNTERS;
+use super::{OTHERS, Page, label};
 use crate::instance::Instance;
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

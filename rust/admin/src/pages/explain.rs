@@ -20,7 +20,7 @@ use gabion_observe::masking::{
 };
 use gabion_pipeline::bans::Ban;
 use gabion_pipeline::clients::Client;
-use gabion_pipeline::{Batch, Check, Descriptor, Rules, Store};
+use gabion_pipeline::{Batch, Check, Descriptor, Location, Rules, Store};
 use gabion_rule::own_limits::{self, OwnLimit};
 use gabion_rule::{
     Applies, Counted, FlagIdx, KeyHasher, Matching, Rule, RuleIdx, RuleTable, Share,
@@ -189,7 +189,7 @@ fn counted_under_id<A: Admin>(
 ) -> Option<Known> {
     let (text, key) = id_in(text)?;
     let (table, at) = limit.state.table?;
-    if table.read(at, key, admin.now_ns()).used == 0 {
+    if table.read(at, key, admin.now()).used == 0 {
         return None;
     }
     let mut known = Known::new(key, text, 0);
@@ -262,7 +262,7 @@ struct Supposed {
 fn client_of(admin: &impl Admin, descriptors: &[query::Descriptor]) -> Option<Client> {
     let keys = Limit::all(admin).find_map(|limit| limit.denied_keys())?;
     let descriptors = descriptors.iter().map(borrowed);
-    Client::among(admin.rules(), descriptors, keys, admin.now_ns() / 1_000_000)
+    Client::among(admin.rules(), descriptors, keys, admin.now().as_millis())
 }
 
 /// Withdraws the verdicts that would need the key's whole text.
@@ -433,7 +433,7 @@ fn preview_override<A: Admin>(
     hits: u32,
 ) -> Option<Preview> {
     let (table, at) = limit.state.table?;
-    let verdict = table.net_verdict(at, known.key, hits, known.limit, admin.now_ns())?;
+    let verdict = table.net_verdict(at, known.key, hits, known.limit, admin.now())?;
     let reading = verdict.reading;
     let is_denied = verdict.outcome == Outcome::Denied;
     let applied = AppliedRule {
@@ -513,7 +513,7 @@ fn preview<A: Admin>(
     // Under `pace: exact` a real request asks the member that owns its key. A preview has no such
     // rulings, and decides from the local counts.
     batch.apply(&|check| rules.exact_name(check.rule), &[]);
-    let summary = &batch.preview(&counter, admin.now_ns());
+    let summary = &batch.preview(&counter, admin.now());
     let explanation = Explanation {
         rules,
         domain: rule.domain.as_bytes(),
@@ -558,9 +558,9 @@ impl<M: Mem> Rules for Counter<'_, M> {
         None
     }
 
-    fn locate(&self, rule: RuleIdx) -> (u16, RuleIdx) {
-        // The result is a table's number and the rule's index there. This store has one table.
-        (0, self.limit.state.table.map_or(rule, |(_, at)| at))
+    fn locate(&self, rule: RuleIdx) -> Location {
+        // This store has one table.
+        Location::in_first_zone(self.limit.state.table.map_or(rule, |(_, at)| at))
     }
 }
 

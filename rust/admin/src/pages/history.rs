@@ -479,7 +479,7 @@ pub(crate) fn page(
     reader: Reader,
 ) -> Result<Response, Response> {
     let search = Search::parse(admin, request)?;
-    let now_s = admin.now_ns() / 1_000_000_000;
+    let now_s = admin.now().as_secs();
     let replies = Replies::<Recalled>::of(admin, survey);
     let mut gaps = search.gaps(admin, now_s);
     gaps.extend(departure(admin, now_s));

@@ -25,7 +25,7 @@ use crate::status::{self, Streamed};
 use crate::survey::{Question, Survey, coverage};
 
 /// How many of a rule's busiest keys are listed by default.
-pub const KEYS_SHOWN: usize = 20;
+pub(crate) const KEYS_SHOWN: usize = 20;
 /// The same for its denied keys.
 const DENIED_SHOWN: usize = 1_000;
 
@@ -59,15 +59,14 @@ pub(crate) fn rules(
     reader: Reader,
 ) -> Result<Response, Response> {
     let query = parse(request)?;
-    let now_ns = instance.now_ns();
+    let now = instance.now();
     let selected = select(instance, &query, false)?;
-    let rows_max = Limit::scan_budget(selected.clone(), now_ns);
+    let rows_max = Limit::scan_budget(selected.clone(), now);
     let exact = ExactReport::of(instance);
     let rules = selected.filter_map(|limit| {
         let mut rule = status::rule_for(instance, exact.as_ref(), limit.index, reader)?;
-        rule["live_keys"] = limit.live_keys(now_ns, rows_max).into();
-        rule["live_keys_exact"] =
-            (rows_max >= limit.capacity() || !limit.needs_scan(now_ns)).into();
+        rule["live_keys"] = limit.live_keys(now, rows_max).into();
+        rule["live_keys_exact"] = (rows_max >= limit.capacity() || !limit.needs_scan(now)).into();
         Some(rule)
     });
     let rules = Streamed(rules);

@@ -52,7 +52,7 @@ pub struct BusyNetwork {
 pub(crate) fn own(admin: &impl Admin) -> Option<Ranking> {
     admin.samples().filter(|samples| samples.lists_networks())?;
     let networks = &admin.events()?.history().networks;
-    Some(networks.ranking(OF_EACH_MEMBER, gabion_driver::monotonic_ns()))
+    Some(networks.ranking(OF_EACH_MEMBER, gabion_driver::monotonic_now()))
 }
 
 /// Adds the peers' rankings to this member's, and notes the peers whose rankings are missing.

@@ -163,7 +163,7 @@ pub(crate) fn recall(admin: &impl Admin, hasher: &KeyHasher, sought: &Sought) ->
     let Some(history) = admin.events().map(|events| events.history()) else {
         return Recalled::default();
     };
-    let now_s = admin.now_ns() / 1_000_000_000;
+    let now_s = admin.now().as_secs();
     // The ledger has the spells, and the journal has the events.
     let rows = history.ledger.rows(now_s).filter(|row| {
         sought.has_rule(Some(&row.domain), Some(&row.rule))

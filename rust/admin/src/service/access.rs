@@ -13,7 +13,7 @@ use crate::reader::Reader;
 use crate::reply::TokenStatus;
 
 /// The `WWW-Authenticate` header of a 401 response.
-pub const CHALLENGE: &str = "Bearer realm=\"gabiond\"";
+pub(crate) const CHALLENGE: &str = "Bearer realm=\"gabiond\"";
 
 /// The conditions of access.
 #[derive(Clone, Copy, Debug)]

@@ -23,7 +23,7 @@ use gabion_rule::{Key, RuleIdx};
 use super::Meters;
 use super::body::Body;
 use super::gaps::Gaps;
-use super::period::{Period, SECOND_NS, none_before};
+use super::period::{Period, none_before};
 use crate::instance::Limit;
 use crate::keys::select;
 use crate::reply::{KeyUsage, UsagePage};
@@ -171,7 +171,7 @@ impl<'a, A: Admin> Meters<'a, A> {
     fn limits(&self, query: &'a Query) -> Result<Vec<Limit<'a, A::Mem>>, Response> {
         let all = select(self.admin, query, false)?;
         let (limits, others): (Vec<_>, Vec<_>) =
-            all.partition(|limit| self.period.applies_to(limit, self.now_ns));
+            all.partition(|limit| self.period.applies_to(limit, self.now));
         match others.first() {
             Some(other) if limits.is_empty() => Err(none_before(&other.name)),
             _ => Ok(limits),
@@ -195,19 +195,11 @@ impl<'a, A: Admin> Meters<'a, A> {
         customers: &Customers<'_>,
         since_s: u64,
     ) {
-        gaps.of_lookup(
-            customers.own.name,
-            customers.own.former.withheld_s,
-            since_s * SECOND_NS,
-        );
+        gaps.of_lookup(customers.own.name, customers.own.former.withheld_s, since_s);
         for rule in rules {
             gaps.of_rule(self.admin, &rule.limit);
             for column in &rule.columns {
-                gaps.of_lookup(
-                    column.name,
-                    column.former.withheld_s,
-                    rule.since_s * SECOND_NS,
-                );
+                gaps.of_lookup(column.name, column.former.withheld_s, rule.since_s);
             }
             // Some key has had too many combinations of values to try them all.
             if rule.is_cut_short.get() {
@@ -230,8 +222,8 @@ impl<'a, A: Admin> Meters<'a, A> {
         }
         let spans = listings
             .iter()
-            .filter_map(|listing| self.period.span_ns(&listing.rule.limit, self.now_ns));
-        digest.wrapping_add(spans.map(|span| span.end).max().unwrap_or(0))
+            .filter_map(|listing| self.period.span(&listing.rule.limit, self.now));
+        digest.wrapping_add(spans.map(|span| span.end.as_nanos()).max().unwrap_or(0))
     }
 
     /// Writes one page of the export of lookup `name` into `usage`, and returns its other fields.
@@ -259,7 +251,7 @@ impl<'a, A: Admin> Meters<'a, A> {
         let limits = limits.into_iter();
         let rules = Vec::from_iter(limits.filter_map(|limit| self.candidate(limit, &customers)));
         let since_s = rules.iter().map(|rule| rule.since_s).min();
-        let since_s = since_s.unwrap_or(self.now_ns / SECOND_NS);
+        let since_s = since_s.unwrap_or(self.now.as_secs());
         let changed = customers.changed(since_s);
         let all = || customers.present().chain(changed.iter().copied());
         let present = usize::try_from(customers.entries.count()).unwrap_or(usize::MAX);

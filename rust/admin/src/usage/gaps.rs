@@ -16,10 +16,10 @@ use gabion_driver::{GossipStatus, Lag};
 use gabion_observe::history::{Coverage, Lapse, Origin, rule_id};
 use gabion_rule::attributes::Attribute;
 use gabion_rule::lists::{Status, list_of};
-use gabion_rule::{RuleIdx, RuleTable, dependencies};
+use gabion_rule::{ClusterTime, RuleIdx, RuleTable, dependencies};
 use gabion_table::{Loss, Mem};
 
-use super::period::{Period, SECOND_NS, text_of};
+use super::period::{Period, SECOND_NS, start_of_second, text_of};
 use crate::instance::{Instance, Limit, State, Summary};
 use crate::reply::{GapReason, UsageGap, UsagePage};
 
@@ -51,7 +51,7 @@ fn inputs_of(rules: &RuleTable, rule: RuleIdx) -> impl Iterator<Item = &Attribut
 fn lapses_of<'i, I: Instance>(
     instance: &'i I,
     limit: &Limit<'_, I::Mem>,
-) -> Vec<(Lapse<'i>, Range<u64>)> {
+) -> Vec<(Lapse<'i>, Range<ClusterTime>)> {
     let rule = limit.rule.and(RuleIdx::try_from(limit.index).ok());
     let (Some(events), Some(rule)) = (instance.events(), rule) else {
         return Vec::new();
@@ -65,7 +65,7 @@ fn lapses_of<'i, I: Instance>(
         for span in events.history().rules.lapses(lapse) {
             all.push((
                 lapse,
-                span.start() * SECOND_NS..(span.end() + 1) * SECOND_NS,
+                start_of_second(*span.start())..start_of_second(span.end() + 1),
             ));
         }
     }
@@ -77,24 +77,24 @@ pub(super) struct Gaps {
     summary: Summary,
     gossip: GossipStatus,
     period: Period,
-    now_ns: u64,
+    now: ClusterTime,
     /// The latest end of the page's periods, if they are over.
-    end_ns: Option<u64>,
+    end: Option<ClusterTime>,
     /// The latest start of counting that is later than that of its period.
-    counted_since_ns: Option<u64>,
+    counted_since: Option<ClusterTime>,
     /// The gaps so far, without repeats.
     found: Vec<UsageGap>,
 }
 
 impl Gaps {
-    pub(super) fn new(summary: Summary, period: Period, now_ns: u64) -> Gaps {
+    pub(super) fn new(summary: Summary, period: Period, now: ClusterTime) -> Gaps {
         Gaps {
             gossip: summary.gossip.clone(),
             summary,
             period,
-            now_ns,
-            end_ns: None,
-            counted_since_ns: None,
+            now,
+            end: None,
+            counted_since: None,
             found: Vec::new(),
         }
     }
@@ -110,9 +110,10 @@ impl Gaps {
     }
 
     /// Adds a gap whose seconds are known. `cause` is followed by them in the message.
-    fn add_time(&mut self, reason: GapReason, cause: &str, time: Range<u64>) {
-        let from = text_of(time.start / SECOND_NS * SECOND_NS).unwrap_or_default();
-        let until = text_of(time.end.div_ceil(SECOND_NS) * SECOND_NS).unwrap_or_default();
+    fn add_time(&mut self, reason: GapReason, cause: &str, time: Range<ClusterTime>) {
+        let from = text_of(start_of_second(time.start.as_secs())).unwrap_or_default();
+        let end_s = time.end.as_nanos().div_ceil(SECOND_NS);
+        let until = text_of(start_of_second(end_s)).unwrap_or_default();
         self.push(UsageGap {
             reason,
             member: None,
@@ -146,16 +147,16 @@ impl Gaps {
         let Some((table, at)) = limit.state.table else {
             return;
         };
-        let mut losses = table.losses_at(at, self.now_ns);
+        let mut losses = table.losses_at(at, self.now);
         if self.period == Period::Previous {
-            let Some(span) = self.period.span_ns(limit, self.now_ns) else {
+            let Some(span) = self.period.span(limit, self.now) else {
                 return;
             };
-            self.end_ns = self.end_ns.max(Some(span.end));
+            self.end = self.end.max(Some(span.end));
             losses = table.losses_at(at, span.start);
             // With gossip, a rule's reset generation is at least the Unix second of its last reset.
             // So a greater value means a reset since the period began. spec: ord-3
-            if u64::from(limit.state.generation) > span.start / SECOND_NS {
+            if u64::from(limit.state.generation) > span.start.as_secs() {
                 losses.push(Loss::Reset);
             }
         }
@@ -192,7 +193,7 @@ impl Gaps {
             // Members share no start of a rule that no lookup bills, so any peer is taken to have
             // brought its counts.
             None if self.summary.state_file.may_have_lost_counts() && !self.has_met_peer() => {
-                self.of_lost_start(limit, table.counting_since_ns());
+                self.of_lost_start(limit, table.counting_since());
             }
             None => {}
         }
@@ -205,14 +206,23 @@ impl Gaps {
     }
 
     /// The part of `time` whose hits belong to the page's usage of a rule, if there is any.
-    fn overlap(&self, limit: &Limit<'_, impl Mem>, time: Range<u64>) -> Option<Range<u64>> {
-        let span = self.period.span_ns(limit, self.now_ns);
-        let span = span.unwrap_or_else(|| self.period.since_ns(limit, self.now_ns)..self.now_ns);
+    fn overlap(
+        &self,
+        limit: &Limit<'_, impl Mem>,
+        time: Range<ClusterTime>,
+    ) -> Option<Range<ClusterTime>> {
+        let span = self.period.span(limit, self.now);
+        let span = span.unwrap_or_else(|| self.period.since(limit, self.now)..self.now);
         let overlap = time.start.max(span.start)..time.end.min(span.end);
         (!overlap.is_empty()).then_some(overlap)
     }
 
-    fn of_lapse(&mut self, limit: &Limit<'_, impl Mem>, lapse: Lapse<'_>, time: Range<u64>) {
+    fn of_lapse(
+        &mut self,
+        limit: &Limit<'_, impl Mem>,
+        lapse: Lapse<'_>,
+        time: Range<ClusterTime>,
+    ) {
         let Some(time) = self.overlap(limit, time) else {
             return;
         };
@@ -236,9 +246,9 @@ impl Gaps {
         }
     }
 
-    /// Adds the gap before `since_ns`, when a member began to count without any earlier counts.
-    fn of_lost_start(&mut self, limit: &Limit<'_, impl Mem>, since_ns: u64) {
-        if let Some(time) = self.overlap(limit, 0..since_ns) {
+    /// Adds the gap before `since`, when a member began to count without any earlier counts.
+    fn of_lost_start(&mut self, limit: &Limit<'_, impl Mem>, since: ClusterTime) {
+        if let Some(time) = self.overlap(limit, ClusterTime::ZERO..since) {
             let cause = "a member started with neither a usable state file nor a peer's counts";
             self.add_time(GapReason::NoState, cause, time);
         }
@@ -247,59 +257,60 @@ impl Gaps {
     /// Adds the gaps of a rule that has not been counted for the whole period. A first installation
     /// has lost nothing, so it only moves `counted_since`. spec: use-9
     fn of_coverage(&mut self, limit: &Limit<'_, impl Mem>, coverage: Coverage) {
-        let since_ns = coverage.since_s.saturating_mul(SECOND_NS);
+        let since = start_of_second(coverage.since_s);
         let is_lost = match coverage.origin {
             Some(origin) => origin == Origin::StateLost,
             None => self.summary.state_file.may_have_lost_counts(),
         };
         if is_lost {
-            self.of_lost_start(limit, since_ns);
+            self.of_lost_start(limit, since);
         }
-        let Some(span) = self.period.span_ns(limit, self.now_ns) else {
+        let Some(span) = self.period.span(limit, self.now) else {
             // This rule has no periods, so no later export will report an interruption or a reset.
             // Its usage counts from the later of the two; a generation is the second of its reset.
             // spec: ord-3
             let restart_s = coverage.resumed_s.max(limit.state.generation.into());
-            let since_ns = since_ns.max(restart_s.saturating_mul(SECOND_NS));
-            if since_ns > self.period.since_ns(limit, self.now_ns) {
-                self.counted_since_ns = self.counted_since_ns.max(Some(since_ns));
+            let since = since.max(start_of_second(restart_s));
+            if since > self.period.since(limit, self.now) {
+                self.counted_since = self.counted_since.max(Some(since));
             }
             return;
         };
         let rule = &limit.name;
-        let replaced_ns = coverage.replaced_s.saturating_mul(SECOND_NS);
+        let replaced_at = start_of_second(coverage.replaced_s);
         // Another rule took this rule's place at some member from `replaced_s` to `resumed_s`, and
         // that time overlaps the period. A time of 0 means never.
-        let is_interrupted =
-            (1..span.end).contains(&replaced_ns) && coverage.resumed_s >= span.start / SECOND_NS;
+        let is_interrupted = replaced_at > ClusterTime::ZERO
+            && replaced_at < span.end
+            && coverage.resumed_s >= span.start.as_secs();
         if is_interrupted && self.period == Period::Previous {
             let message = format!(
                 "from {} on, some member counted under another rule in place of {rule}",
-                text_of(replaced_ns).unwrap_or_default()
+                text_of(replaced_at).unwrap_or_default()
             );
             self.add(GapReason::RuleChanged, None, message);
         }
-        if since_ns <= span.start {
+        if since <= span.start {
             // Counting began in time. But until `overlap_s`, some member still had this rule's
             // predecessor, and counted under that. If it had it even after the period, it is taken
             // to differ on purpose.
-            let overlap_ns = coverage.overlap_s.saturating_mul(SECOND_NS);
-            if span.contains(&overlap_ns) && self.period == Period::Previous {
+            let overlap_until = start_of_second(coverage.overlap_s);
+            if span.contains(&overlap_until) && self.period == Period::Previous {
                 let message = format!(
                     "until {} or later, some member still counted under the rule that {rule} has \
                      replaced",
-                    text_of(overlap_ns).unwrap_or_default()
+                    text_of(overlap_until).unwrap_or_default()
                 );
                 self.add(GapReason::RuleChanged, None, message);
             }
             return;
         }
-        self.counted_since_ns = self.counted_since_ns.max(Some(since_ns));
+        self.counted_since = self.counted_since.max(Some(since));
         if self.period == Period::Previous && coverage.origin == Some(Origin::RuleChanged) {
             let message = format!(
                 "rule {rule} has been counted only since {}, in place of one with another name, \
                  key or window",
-                text_of(since_ns).unwrap_or_default()
+                text_of(since).unwrap_or_default()
             );
             self.add(GapReason::RuleChanged, None, message);
         }
@@ -337,7 +348,7 @@ impl Gaps {
             "until about {}, release 0.4 had a version of lookup {lookup} that no later release \
              has loaded. Rule {rule} has {hits} more hits, which may be of its keys. At a member \
              that serves no requests, load that version and then the present one by reloads",
-            text_of(unseen_s.saturating_mul(SECOND_NS)).unwrap_or_default()
+            text_of(start_of_second(unseen_s)).unwrap_or_default()
         );
         self.add(GapReason::UnlistedKeys, None, message);
     }
@@ -361,9 +372,9 @@ impl Gaps {
 
     /// Adds the gap of a list whose next poll may bring keys that already have usage.
     pub(super) fn of_pending_poll(&mut self, name: &str, status: &Status) {
-        let confirmed_ns = status.confirmed_unix_s.unwrap_or(0) * SECOND_NS;
+        let confirmed_at = start_of_second(status.confirmed_unix_s.unwrap_or(0));
         // A source that fails is reported by `of_source` instead.
-        if status.error.is_none() && Some(confirmed_ns) < self.end_ns {
+        if status.error.is_none() && Some(confirmed_at) < self.end {
             let message = format!(
                 "lookup {name} has not been polled since the period ended, and may lack new keys"
             );
@@ -379,11 +390,11 @@ impl Gaps {
     /// Adds a gap for a rule without any usage, if this member began to count only after the
     /// period.
     pub(super) fn of_unused_rule(&mut self, limit: &Limit<'_, impl Mem>) {
-        let span = self.period.span_ns(limit, self.now_ns);
+        let span = self.period.span(limit, self.now);
         let (Some(span), Some((table, _))) = (span, limit.state.table) else {
             return;
         };
-        if table.counting_since_ns() >= span.end && !self.has(GapReason::NoState) {
+        if table.counting_since() >= span.end && !self.has(GapReason::NoState) {
             let message = format!(
                 "this member started after the period, and knows no usage of rule {} in it",
                 limit.name
@@ -392,10 +403,10 @@ impl Gaps {
         }
     }
 
-    /// Adds the gaps of a lookup whose keys are listed from `since_ns` on. Peers can withhold the
+    /// Adds the gaps of a lookup whose keys are listed from `since_s` on. Peers can withhold the
     /// text of a former customer's key; `withheld_s` is the last second in which such a key may
     /// have been counted, or 0.
-    pub(super) fn of_lookup(&mut self, name: &str, withheld_s: u64, since_ns: u64) {
+    pub(super) fn of_lookup(&mut self, name: &str, withheld_s: u64, since_s: u64) {
         let mut lookups = self
             .gossip
             .exports
@@ -403,7 +414,7 @@ impl Gaps {
             .flat_map(|exports| &exports.former_keys);
         let departures = lookups.find(|former| former.lookup == name);
         let departed_s = departures.map(|former| former.unnamed_unix_s);
-        if withheld_s.max(departed_s.unwrap_or(0)) >= (since_ns / SECOND_NS).max(1) {
+        if withheld_s.max(departed_s.unwrap_or(0)) >= since_s.max(1) {
             let message = format!(
                 "keys have left lookup {name} that this member cannot name; ask one that has \
                  counted them, or was running when they left. Members with a counter secret share \
@@ -444,8 +455,8 @@ impl Gaps {
     /// Adds the gap of a list that may have gained keys since its source was last read. Call
     /// `of_rule` for the page's rules first, since that finds the end of the period.
     pub(super) fn of_source(&mut self, name: &str, status: &Status) {
-        let confirmed_ns = status.confirmed_unix_s.unwrap_or(0) * SECOND_NS;
-        let covers_period = self.end_ns.is_some_and(|end_ns| confirmed_ns >= end_ns);
+        let confirmed_at = start_of_second(status.confirmed_unix_s.unwrap_or(0));
+        let covers_period = self.end.is_some_and(|end| confirmed_at >= end);
         // A list that was read after the period has every key of that period.
         if covers_period {
             return;
@@ -458,7 +469,7 @@ impl Gaps {
         if let Some(error) = &status.error {
             let message = format!("lookup {name} is stale, and may lack new keys: {error}");
             self.add(GapReason::LookupStale, None, message);
-        } else if self.end_ns.is_some() && unsettled.any(|lookup| lookup == name) {
+        } else if self.end.is_some() && unsettled.any(|lookup| lookup == name) {
             let message = format!(
                 "a peer has another version of lookup {name}, which this member has not polled \
                  since the period ended"
@@ -497,8 +508,8 @@ impl Gaps {
         };
         // A peer that was heard after the period had ended has delivered all of it.
         let needed_ms = self
-            .end_ns
-            .map_or(u64::MAX, |end_ns| (end_ns + SETTLED_NS) / MS_NS);
+            .end
+            .map_or(u64::MAX, |end| (end + SETTLED_NS).as_millis());
         let before = self.found.len();
         for peer in &exports.peers_behind {
             let address = &peer.address;
@@ -515,7 +526,7 @@ impl Gaps {
         }
         // Even if no peer is to blame, the counts of all peers must have arrived up to that time.
         let through_ms = exports.through_unix_ms.unwrap_or(u64::MAX);
-        if self.end_ns.is_some() && through_ms < needed_ms && self.found.len() == before {
+        if self.end.is_some() && through_ms < needed_ms && self.found.len() == before {
             let message = "the period has just ended, and its last hits are on their way";
             self.add(GapReason::CatchingUp, None, message.to_owned());
         }
@@ -526,7 +537,7 @@ impl Gaps {
         self.of_member();
         self.of_peers();
         UsagePage {
-            counted_since: self.counted_since_ns.and_then(text_of),
+            counted_since: self.counted_since.and_then(text_of),
             ..UsagePage::new(self.found)
         }
     }

@@ -7,6 +7,7 @@
 use std::ops::Range;
 
 use gabion_admit::period::{self, Periods};
+use gabion_rule::ClusterTime;
 use gabion_table::Mem;
 use jiff::Timestamp;
 
@@ -34,30 +35,34 @@ impl Period {
     }
 
     /// When it starts and ends under a rule; `None` unless that is a fixed window.
-    pub(super) fn span_ns(self, limit: &Limit<'_, impl Mem>, now_ns: u64) -> Option<Range<u64>> {
+    pub(super) fn span(
+        self,
+        limit: &Limit<'_, impl Mem>,
+        now: ClusterTime,
+    ) -> Option<Range<ClusterTime>> {
         let (table, at) = limit.state.table?;
         let periods = Periods::of(table.plan(at)?)?;
         let number = match self {
-            Period::Current => periods.at(now_ns),
-            Period::Previous => periods.at(now_ns).checked_sub(1)?,
+            Period::Current => periods.at(now),
+            Period::Previous => periods.at(now).checked_sub(1)?,
         };
-        Some(periods.span_ns(number))
+        Some(periods.span(number))
     }
 
     /// Whether a rule has usage for it.
-    pub(super) fn applies_to(self, limit: &Limit<'_, impl Mem>, now_ns: u64) -> bool {
-        self == Period::Current || self.span_ns(limit, now_ns).is_some()
+    pub(super) fn applies_to(self, limit: &Limit<'_, impl Mem>, now: ClusterTime) -> bool {
+        self == Period::Current || self.span(limit, now).is_some()
     }
 
     /// The time of the earliest hit that a rule's usage can include.
-    pub(super) fn since_ns(self, limit: &Limit<'_, impl Mem>, now_ns: u64) -> u64 {
-        if let Some(span) = self.span_ns(limit, now_ns) {
+    pub(super) fn since(self, limit: &Limit<'_, impl Mem>, now: ClusterTime) -> ClusterTime {
+        if let Some(span) = self.span(limit, now) {
             return span.start;
         }
         // Without periods, usage reaches back by the rule's own length. A plan is a rule's
         // algorithm.
         let plan = limit.state.table.and_then(|(table, at)| table.plan(at));
-        now_ns.saturating_sub(plan.map_or(0, period::length_ns))
+        now.saturating_sub(plan.map_or(0, period::length_ns))
     }
 }
 
@@ -69,8 +74,13 @@ pub(super) fn none_before(rule: &str) -> Response {
     Response::error(400, error)
 }
 
+/// The start of a second since 1970.
+pub(super) fn start_of_second(unix_s: u64) -> ClusterTime {
+    ClusterTime::from_nanos(unix_s.saturating_mul(SECOND_NS))
+}
+
 /// A time in the form `2027-01-01T00:00:00Z`.
-pub(super) fn text_of(unix_ns: u64) -> Option<String> {
-    let time = Timestamp::from_nanosecond(unix_ns.into()).ok()?;
+pub(super) fn text_of(time: ClusterTime) -> Option<String> {
+    let time = Timestamp::from_nanosecond(time.as_nanos().into()).ok()?;
     Some(time.to_string())
 }

@@ -82,7 +82,7 @@ async fn reset_limiter(
 /// The periods are those of a fixed or calendar window, and an export is a report of their usage.
 /// With gossip, the generation is the second of the reset.
 fn note_reset(admin: &impl Admin, target: &Target<'_>) {
-    let now_ns = admin.now_ns();
+    let now = admin.now();
     for limit in Limit::all(admin) {
         let (Some(rule), Some((table, at))) = (limit.rule, limit.state.table) else {
             continue;
@@ -90,9 +90,9 @@ fn note_reset(admin: &impl Admin, target: &Target<'_>) {
         let is_named = [&*rule.limiter, masked_limiter(rule)].contains(&target.limiter);
         let is_reset = is_named && target.domain.is_none_or(|domain| domain == rule.domain);
         if is_reset && let Some(periods) = table.plan(at).and_then(Periods::of) {
-            let previous = periods.at(now_ns).saturating_sub(1);
-            table.note_loss(at, Loss::Reset, previous, now_ns);
-            table.note_loss(at, Loss::Reset, previous + 1, now_ns);
+            let previous = periods.at(now).saturating_sub(1);
+            table.note_loss(at, Loss::Reset, previous, now);
+            table.note_loss(at, Loss::Reset, previous + 1, now);
         }
     }
 }
@@ -151,7 +151,7 @@ async fn reset_counters(
         let key = counter.key;
         let was_counted = is_counted(admin, limit, key);
         let mut is_busy = false;
-        let rows = table.keys_of(at, key, admin.now_ns());
+        let rows = table.keys_of(at, key, admin.now());
         if controller.driver.is_some() {
             replicated.extend(rows.into_iter().map(|row| (counter.in_driver, row)));
             // A limit override may be counted under another hash.
@@ -160,8 +160,8 @@ async fn reset_counters(
             }
         } else {
             for row in rows {
-                table.forget_current(at, row.refunds(), admin.now_ns());
-                is_busy |= table.forget_current(at, row, admin.now_ns()) == Forget::Busy;
+                table.forget_current(at, row.refunds(), admin.now());
+                is_busy |= table.forget_current(at, row, admin.now()) == Forget::Busy;
             }
         }
         let result = if is_busy {
@@ -188,7 +188,7 @@ async fn reset_counters(
         done.map_err(CommandError::from)?;
     }
     // Bans end last, or a request would find the counter full and ban the key again. spec: ban-5
-    let now_ms = admin.now_ns() / 1_000_000;
+    let now_ms = admin.now().as_millis();
     for counter in lifted {
         counter.lift_automatic(counter.limit.may_ban(admin.rules()), now_ms);
         if has_manual(&counter.limit, Kind::Ban, counter.key, now_ms) {

@@ -104,7 +104,7 @@ impl Environment {
     }
 
     /// The pod's addresses, primary family first.
-    pub fn pod_ips(&self) -> &[IpAddr] {
+    pub(crate) fn pod_ips(&self) -> &[IpAddr] {
         &self.pod_ips
     }
 

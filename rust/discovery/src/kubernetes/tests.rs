@@ -225,7 +225,8 @@ async fn several_namespaces_are_one_set_and_one_that_is_refused_hides_no_other()
 
 #[tokio::test(start_paused = true)]
 async fn a_service_without_pods_is_not_said_to_lack_the_port() {
-    let (fake, mut placeholder) = (Fake::default(), slice("web", "gossip", 7946, &[]));
+    let fake = Fake::default();
+    let mut placeholder = slice("web", "gossip", 7946, &[]);
     placeholder["ports"].take();
     placeholder["endpoints"].take();
     fake.put("here", "web-1", placeholder);

@@ -20,7 +20,7 @@ use super::names::{GossipPort, ServiceName, within};
 use super::slice::{CachedSlice, SERVICE_LABEL, Slice};
 use super::tap::{Tap, WatchState};
 use crate::error::{DiscoveryError, ThrottledReporter, root_cause, sanitize};
-use crate::limits::{KUBE_FAILURES_BEFORE_ANEW, KUBE_WATCH_S};
+use crate::limits::{KUBE_FAILURES_BEFORE_RECONNECT, KUBE_WATCH_S};
 
 /// How the API server is reached.
 #[derive(Clone)]
@@ -203,7 +203,7 @@ impl NamespaceWatch {
         }
         // If resuming keeps failing, the client or its credentials may be the cause, so both are
         // rebuilt from time to time.
-        let many = self.failures.checked_rem(KUBE_FAILURES_BEFORE_ANEW) == Some(0);
+        let many = self.failures.checked_rem(KUBE_FAILURES_BEFORE_RECONNECT) == Some(0);
         if failure.recovery != Recovery::Resume || many {
             self.events = None;
         }

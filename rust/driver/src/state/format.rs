@@ -15,7 +15,7 @@ use std::hash::Hasher as _;
 use std::io::{self, BufRead, Read, Seek, SeekFrom, Write};
 
 use gabion_node::Count;
-use gabion_rule::{CounterIdentity, Key};
+use gabion_rule::{ClusterTime, CounterIdentity, Key};
 use gabion_wire::limits::MAX_FLAG_VERSION;
 use gabion_wire::{
     FlagEntry, FormerKey, GenerationEntry, ManualBytes, ManualEntry, Origin, Tombstone,
@@ -90,8 +90,8 @@ pub(super) struct Header {
     secret: [u8; 16],
     /// The writer's incarnation.
     pub(super) writer: u64,
-    /// The cluster time of the save, in nanoseconds since 1970.
-    pub(super) written_ns: u64,
+    /// The time of the save.
+    pub(super) written_at: ClusterTime,
 }
 
 /// Identifies a secret without revealing it: the counter key of a fixed identity.
@@ -123,7 +123,7 @@ impl Header {
                 KeySecret::Shared(_) => [0; 16],
             },
             writer,
-            written_ns: 0,
+            written_at: ClusterTime::ZERO,
         }
     }
 
@@ -141,7 +141,7 @@ impl Header {
                 fingerprint: array(input)?,
                 secret: array(input)?,
                 writer: read_u64(input)?,
-                written_ns: read_u64(input)?,
+                written_at: ClusterTime::from_nanos(read_u64(input)?),
             }),
             newer => Err(Rejection::Newer(newer)),
         }
@@ -353,7 +353,7 @@ impl<W: Write> Encoder<W> {
             &header.fingerprint,
             &header.secret,
             &header.writer.to_le_bytes(),
-            &header.written_ns.to_le_bytes(),
+            &header.written_at.as_nanos().to_le_bytes(),
         ];
         Self {
             output,

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use gabion_node::SavedQuotas;
-use gabion_rule::KeyHasher;
+use gabion_rule::{ClusterTime, KeyHasher};
 
 use super::format::{Batch, Header, Rejection, verify};
 use super::transfer::{BATCH, last_tombstones};
@@ -103,11 +103,12 @@ fn find_quota(path: &Path) -> Result<bool, Rejection> {
     let mut input = BufReader::new(&file);
     verify(&mut input, file.metadata()?.len())?;
     let quotas = SavedQuotas::new(&last_tombstones(&mut input)?);
-    let now_ns = wall_clock_ns();
+    // No driver may be running yet, so the host's clock stands for the cluster's.
+    let now = ClusterTime::from_nanos(wall_clock_ns());
     loop {
         let batch = Batch::read(&mut input, BATCH)?;
         let mut counts = batch.counts.iter();
-        if counts.any(|count| quotas.includes(count, now_ns)) {
+        if counts.any(|count| quotas.includes(count, now)) {
             return Ok(true);
         }
         if batch.is_last {

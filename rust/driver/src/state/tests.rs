@@ -3,7 +3,7 @@
 use std::io::{self, Cursor, Write as _};
 
 use gabion_node::Count;
-use gabion_rule::{Key, KeyHasher};
+use gabion_rule::{ClusterTime, Key, KeyHasher};
 use gabion_wire::{FlagEntry, GenerationEntry, Origin};
 
 use super::format::{Batch, Encoder, Header, Rejection, verify};
@@ -28,7 +28,7 @@ fn count(node: u64, key: u64, value: u32) -> Count {
 
 fn golden() -> (Header, Batch) {
     let mut header = Header::new(&KeySecret::Generated(SECRET), 7, 9);
-    header.written_ns = 1_728_000_000_000_000_000;
+    header.written_at = ClusterTime::from_nanos(1_728_000_000_000_000_000);
     let flag = |flag, percent| FlagEntry {
         flag,
         version: 6,
@@ -135,7 +135,8 @@ fn a_full_disk_leaves_the_previous_file_and_no_temporary_one() {
 
 #[test]
 fn tombstones_keep_their_place_between_counts() {
-    let (before, after) = (count(1, 10, 3), count(2, 10, 1));
+    let before = count(1, 10, 3);
+    let after = count(2, 10, 1);
     let retirement = gabion_wire::Retirement {
         origin: before.origin,
         at_ms: 1,

@@ -246,7 +246,7 @@ impl Worker {
     fn load(&mut self) -> io::Result<()> {
         let moment = self.node.call(|_, moment| moment)?;
         if self.is_default {
-            expiry::sweep(&self.files[0].path, moment.now.cluster_ns / SECOND_NS);
+            expiry::sweep(&self.files[0].path, moment.now.cluster.as_secs());
         }
         let _ = self.merge_changed_files();
         self.examine_start(moment)?;
@@ -336,8 +336,8 @@ impl Worker {
         let file = store::open(path)?;
         let is_start = self.status.is_loading();
         let (header, counts, live) = transfer::read(&file, &self.header, is_start, &mut self.node)?;
-        let now_ns = self.node.call(|_, moment| moment.now.cluster_ns)?;
-        let ahead_s = header.written_ns.saturating_sub(now_ns) / SECOND_NS;
+        let now = self.node.call(|_, moment| moment.now.cluster)?;
+        let ahead_s = header.written_at.nanos_since(now) / SECOND_NS;
         if live < counts && ahead_s > FUTURE_MAX_S {
             return Err(Rejection::Future(ahead_s));
         }
@@ -350,10 +350,8 @@ impl Worker {
         self.merges += 1;
         if self.status.is_loading() {
             let known_s = self.status.get(Word::LoadedUntil);
-            self.status.set(
-                Word::LoadedUntil,
-                known_s.max(header.written_ns / SECOND_NS),
-            );
+            self.status
+                .set(Word::LoadedUntil, known_s.max(header.written_at.as_secs()));
             tracing::info!(
                 event = "state_loaded",
                 "state file {}: loaded {live} counts in {} ms; {} more had expired or have no rule",
@@ -439,7 +437,7 @@ impl Worker {
         let target = usable
             .next()
             .ok_or_else(|| io::Error::other("its recovery files are rejected too"))?;
-        self.header.written_ns = moment.now.cluster_ns;
+        self.header.written_at = moment.now.cluster;
         let written = marked.and_then(|()| {
             store::replace(&target.path, |file| {
                 transfer::write(file, &self.header, least_until_s, &mut self.node)
@@ -451,7 +449,7 @@ impl Worker {
         {
             // The lock file records the failure, so that the next start knows that hits are
             // missing.
-            let _ = store::mark_unsaved(&lock, moment.now.cluster_ns / SECOND_NS);
+            let _ = store::mark_unsaved(&lock, moment.now.cluster.as_secs());
         }
         written?;
         store::mark_saved(&lock);

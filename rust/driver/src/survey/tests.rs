@@ -1,5 +1,7 @@
 //! Surveys between members whose network is a list of messages.
 
+use gabion_rule::Monotonic;
+
 use super::*;
 
 const ALL: Question = Question {
@@ -67,7 +69,7 @@ fn run(
     for now_ns in (0..1_000).map(|ms| ms * MS_NS) {
         for (at, from) in (0..members.len()).zip(0..) {
             let (surveyor, carrier) = &mut members[at];
-            surveyor.turn(carrier, |_| held[at].clone(), now_ns);
+            surveyor.turn(carrier, |_| held[at].clone(), Monotonic::from_nanos(now_ns));
             for (to, token, message) in std::mem::take(&mut carrier.sent) {
                 let arrivals = &mut members[usize::try_from(to).unwrap()].1.arrivals;
                 arrivals.extend((!is_lost(from)).then_some(SurveyArrival {
@@ -78,7 +80,7 @@ fn run(
             }
         }
         if let Ok(survey) = answered.try_recv() {
-            assert_eq!(members[0].0.deadline_ns(), None);
+            assert_eq!(members[0].0.deadline(), None);
             return (survey, now_ns);
         }
     }
@@ -133,7 +135,8 @@ fn floods_of_callers_and_of_questions_cause_few_messages() {
     let mut surveyor = Surveyor::default();
     let mut carrier = Carrier::default();
     carrier.peers.push((addr(1), Respondent::Member(1)));
-    let (mut questions, mut answers) = (0, 0);
+    let mut questions = 0;
+    let mut answers = 0;
     for now_ns in (0..1_000).map(|ms| ms * MS_NS) {
         let (answer, _) = oneshot::channel();
         let question = ALL;
@@ -148,7 +151,7 @@ fn floods_of_callers_and_of_questions_cause_few_messages() {
             message,
         };
         (carrier.arrivals).push_back(arrival(u64::MAX, Surveying::Question(ALL)));
-        surveyor.turn(&mut carrier, |_| None, now_ns);
+        surveyor.turn(&mut carrier, |_| None, Monotonic::from_nanos(now_ns));
         for (_, token, message) in std::mem::take(&mut carrier.sent) {
             if message == Surveying::Untracked {
                 answers += 1;
@@ -181,7 +184,9 @@ fn a_reply_arrives_whole_despite_a_loss_and_an_outdated_peer_is_not_asked() {
         answer,
     });
     for now_ns in (0..=4).map(|step| step * REPEAT_NS) {
-        asker.0.turn(&mut asker.1, |_| None, now_ns);
+        asker
+            .0
+            .turn(&mut asker.1, |_| None, Monotonic::from_nanos(now_ns));
         for (to, token, message) in std::mem::take(&mut asker.1.sent) {
             assert_eq!(to, 1);
             let from = 0;
@@ -191,10 +196,12 @@ fn a_reply_arrives_whole_despite_a_loss_and_an_outdated_peer_is_not_asked() {
                 message,
             });
         }
-        peer.0.turn(&mut peer.1, |_| None, now_ns);
+        peer.0
+            .turn(&mut peer.1, |_| None, Monotonic::from_nanos(now_ns));
         while peer.0.desk.is_busy() {
             std::thread::yield_now();
-            peer.0.turn(&mut peer.1, |_| None, now_ns);
+            peer.0
+                .turn(&mut peer.1, |_| None, Monotonic::from_nanos(now_ns));
         }
         for (_, token, message) in std::mem::take(&mut peer.1.sent) {
             if now_ns > 0 || !matches!(message, Surveying::Reply { part: 1, .. }) {

@@ -4,7 +4,6 @@
 use gabion_discovery::Directory;
 
 use super::*;
-use crate::limits::CONNECT_TIMEOUT_NS;
 
 /// Peers that the test controls, and that count as coming from DNS or Kubernetes.
 struct LookedUp(ManualPeers, Directory);
@@ -110,7 +109,7 @@ fn a_new_member_waits_for_the_peers_that_may_only_be_late() {
     let old = start("127.0.0.2", &[], |_| {});
     let new = start("127.0.0.3", &[old.addr()], |_| {});
     until_ignored(&old, new.addr());
-    let since_ns = monotonic_ns();
+    let since = monotonic_now();
 
     // Neither of these has a reason to wait for more than a few seconds.
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -126,7 +125,7 @@ fn a_new_member_waits_for_the_peers_that_may_only_be_late() {
     });
 
     // Had they waited for a minute, the new member would have given up by now.
-    assert!(monotonic_ns() - since_ns >= CONNECT_TIMEOUT_NS);
+    assert!(monotonic_now() - since >= gabion_pump::READY_WITHOUT_PEERS_NS);
     assert!(!new.driver.is_caught_up());
     list(&old, &[new.addr()]);
     until_true("it is ready", || new.driver.is_caught_up());

@@ -4,14 +4,10 @@ use super::*;
 
 #[tokio::test]
 async fn a_key_reset_clears_this_member_at_once_and_then_its_peer() {
-    let (a, b) = (Member::start(), Member::start());
+    let a = Member::start();
+    let b = Member::start();
     a.peers.send_replace([b.addr()].into_iter().collect());
-    let used = |member: &Member| {
-        member
-            .table
-            .read(0, KEY, member.driver.clock().now_ns())
-            .used
-    };
+    let used = |member: &Member| member.table.read(0, KEY, member.driver.clock().now()).used;
     let both_show = |hits| {
         until("both agree", || {
             ([used(&a), used(&b)] == [hits; 2]).then_some(())

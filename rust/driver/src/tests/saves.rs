@@ -43,12 +43,14 @@ fn metric(status: &StateStatus, name: &str) -> u64 {
 
 #[test]
 fn the_first_save_has_the_rows_that_a_killed_driver_had_drained() {
-    let (disk, old, now_ns) = (tempfile::tempdir().unwrap(), table(), clock().now_ns());
+    let disk = tempfile::tempdir().unwrap();
+    let old = table();
+    let now = clock().now();
     let keys = (1..=100u64).map(|n| Key::new(n.wrapping_mul(0x9e37_79b9_7f4a_7c15), n));
     for key in keys.clone() {
-        old.decide(&mut [Charge::new(0, key, 4, Mode::Enforce, 0)], now_ns);
+        old.decide(&mut [Charge::new(0, key, 4, Mode::Enforce, 0)], now);
     }
-    assert_eq!(old.drain_dirty(1_000, now_ns, &mut drop), 100);
+    assert_eq!(old.drain_dirty(1_000, now, &mut drop), 100);
     let [path, copy] = ["state", "copy"].map(|name| disk.path().join(name));
     let status = StateStatus::default();
     let driver = start(joined(&old), &path, &status);
@@ -61,13 +63,14 @@ fn the_first_save_has_the_rows_that_a_killed_driver_had_drained() {
     let driver = start(joined(&new), &copy, &status);
     status.wait_until_loaded();
     stop(&driver);
-    let used = keys.map(|key| new.read(0, key, now_ns).used);
+    let used = keys.map(|key| new.read(0, key, now).used);
     assert_eq!(used.sum::<u64>(), 400);
 }
 
 #[test]
 fn a_superseded_driver_saves_but_does_not_call_the_file_current() {
-    let (disk, status) = (tempfile::tempdir().unwrap(), StateStatus::default());
+    let disk = tempfile::tempdir().unwrap();
+    let status = StateStatus::default();
     let tables = joined(&table()).fenced(|_| true);
     stop(&start(tables, &disk.path().join("state"), &status));
     assert_ne!(metric(&status, "gabion_state_file_saves_total"), 0);

@@ -8,8 +8,8 @@ use gabion_node::Input;
 use gabion_pump::Counters;
 
 use super::Loop;
-use crate::clock::monotonic_ns;
-use crate::limits::{FAREWELL_NS, HAND_OVER_MAX_NS, POLL_MIN_NS, SENDS_PER_TURN};
+use crate::clock::monotonic_now;
+use crate::limits::{HAND_OVER_MAX_NS, LAST_FRAMES_NS, POLL_MIN_NS, SENDS_PER_TURN};
 use crate::socket::Binder;
 
 impl<T: Counters, B: Binder> Loop<'_, T, B> {
@@ -21,21 +21,21 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
     /// frames.
     pub(super) async fn hand_over(&mut self) {
         let patience_ns = self.shared.patience_ns.load(Ordering::Relaxed);
-        let end_ns = monotonic_ns() + patience_ns;
+        let end = monotonic_now() + patience_ns;
         let reserve_ns = (patience_ns / 4).min(HAND_OVER_MAX_NS);
         if self.kept.exact.has_leases() {
-            self.kept.exact.grants.hand_over_leases(end_ns - reserve_ns);
+            self.kept.exact.grants.hand_over_leases(end - reserve_ns);
             while !self
                 .kept
                 .exact
                 .grants
-                .has_handed_over_leases(monotonic_ns())
+                .has_handed_over_leases(monotonic_now())
             {
                 self.turn_or_pause().await;
             }
         }
-        let until_ns = monotonic_ns() + (patience_ns / 2).min(HAND_OVER_MAX_NS);
-        let until_ns = until_ns.min(end_ns - reserve_ns / 2);
+        let until = monotonic_now() + (patience_ns / 2).min(HAND_OVER_MAX_NS);
+        let until = until.min(end - reserve_ns / 2);
         // Having no peer is worth a warning only if one fell silent without announcing its leave.
         if self.node.peers_up() == 0 && self.exports.has_lost_peer() {
             tracing::warn!(
@@ -44,13 +44,13 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
                  unless it restarts with its state file"
             );
         }
-        if monotonic_ns() >= until_ns || !self.port.is_open() || self.node.peers_up() == 0 {
+        if monotonic_now() >= until || !self.port.is_open() || self.node.peers_up() == 0 {
             return;
         }
-        while self.pump_if_due(true) && monotonic_ns() < until_ns {}
+        while self.pump_if_due(true) && monotonic_now() < until {}
         // This gives the node the latest names of customers, which the peers' usage exports need.
         self.exchange_billing();
-        let has_read_all = monotonic_ns() < until_ns && self.pump.has_read_table();
+        let has_read_all = monotonic_now() < until && self.pump.has_read_table();
         // `is_last` says that no other gossip thread follows this one, as one does at a reload of
         // nginx. Only then, and with its last hit read, may a member tell its peers that it has
         // stopped for good. Their usage exports then do not report it as missing.
@@ -63,7 +63,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         // grant waits for its request's response.
         self.kept.exact.grants.leave();
         while !self.node.has_handed_over() || !self.kept.exact.grants.has_left() {
-            if monotonic_ns() >= until_ns {
+            if monotonic_now() >= until {
                 tracing::warn!(
                     event = "hand_over_timed_out",
                     "gossip: hand-over timed out; peers may lack some counts"
@@ -75,7 +75,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         // This does nothing unless the hand-over was for good. The announcement needs its own
         // acknowledgements.
         self.node.announce_stop();
-        while !self.node.has_handed_over() && monotonic_ns() < until_ns {
+        while !self.node.has_handed_over() && monotonic_now() < until {
             self.turn_or_pause().await;
         }
     }
@@ -101,14 +101,14 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             // Before a pause, send even the hits that would normally wait for a later batch.
             None => self.node.publish_all(),
         }
-        let until_ns = monotonic_ns().saturating_add(FAREWELL_NS);
+        let until = monotonic_now().saturating_add(LAST_FRAMES_NS);
         while self.port.is_open() {
             let sent = self.transmit();
-            if monotonic_ns() >= until_ns {
+            if monotonic_now() >= until {
                 return;
             }
             if !self.outgoing.is_empty() {
-                let left = Duration::from_nanos(until_ns.saturating_sub(monotonic_ns()));
+                let left = Duration::from_nanos(until.nanos_since(monotonic_now()));
                 let _ = tokio::time::timeout(left, self.port.writable()).await;
             } else if sent < SENDS_PER_TURN {
                 return;

@@ -57,7 +57,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         }
         self.kept.stats.peer_sets += 1;
         self.discovered = Some(others.len());
-        if let Some(wanted) = self.port.stands_in_for() {
+        if let Some(wanted) = self.port.fallback_for() {
             // The address's holder is most likely the instance that this one replaces. Gossiping
             // with it fetches its counts.
             others.push(on_this_host(wanted));

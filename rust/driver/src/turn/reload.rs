@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use gabion_pump::{Counters, Reload};
+use gabion_rule::Monotonic;
 use tokio::runtime::Handle;
 
 use super::Loop;
@@ -94,7 +95,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         self.kept.reloads.count_reload(&self.node);
         self.schedule.wake();
         // Readers of the status use the new indexes from now on, so publish a snapshot at once.
-        self.snapshot_due_ns = 0;
-        self.review_if_due(now.mono_ns);
+        self.snapshot_due_at = Monotonic::ZERO;
+        self.review_if_due(now.mono);
     }
 }

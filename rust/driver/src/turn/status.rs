@@ -10,6 +10,7 @@ use std::sync::{Arc, PoisonError};
 use gabion_discovery::Health;
 use gabion_node::SourceStanding;
 use gabion_pump::{Connection, Counters, Phase};
+use gabion_rule::Monotonic;
 use gabion_wire::Origin;
 
 use super::Loop;
@@ -28,7 +29,7 @@ const UNREAD_EVERY_NS: u64 = 1_000_000_000;
 impl<T: Counters, B: Binder> Loop<'_, T, B> {
     /// Publishes the two stages of a start. The member is *warm* once the table has the peers'
     /// counts, or the wait for them is over, and *ready* once it may take traffic.
-    pub(super) fn check_readiness(&mut self, mono_ns: u64) {
+    pub(super) fn check_readiness(&mut self, mono: Monotonic) {
         if self.pump.is_warm() {
             self.shared.warm.store(true, Ordering::Release);
         }
@@ -36,10 +37,10 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             return;
         };
         if !self.shared.ready.load(Ordering::Relaxed) {
-            log_readiness(readiness, mono_ns.saturating_sub(self.started_ns));
+            log_readiness(readiness, mono.nanos_since(self.started_at));
             // Publish the snapshot first, so that a ready member's status lists its peers.
-            self.snapshot_due_ns = 0;
-            self.review_if_due(mono_ns);
+            self.snapshot_due_at = Monotonic::ZERO;
+            self.review_if_due(mono);
             self.shared.ready.store(true, Ordering::Release);
         }
     }
@@ -47,22 +48,22 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
     /// Measures how far the cluster clock is from the host's, in whole milliseconds, and logs
     /// warnings. The offset stays as it was if the thread was preempted between reading the two
     /// clocks.
-    fn check_health(&mut self, mono_ns: u64) {
+    fn check_health(&mut self, mono: Monotonic) {
         if let Some((host_ns, now)) = self.blueprint.clock.read_host() {
             self.node.set_host_time(host_ns, now);
-            self.clock_offset_ns = difference_ns(now.cluster_ns, host_ns) / 1_000_000 * 1_000_000;
+            self.clock_offset_ns =
+                difference_ns(now.cluster.as_nanos(), host_ns) / 1_000_000 * 1_000_000;
         }
+        self.warnings.check(&self.node, self.clock_offset_ns, mono);
         self.warnings
-            .check(&self.node, self.clock_offset_ns, mono_ns);
-        self.warnings
-            .check_capacities(&self.node, &self.pump.stats(), mono_ns);
+            .check_capacities(&self.node, &self.pump.stats(), mono);
     }
 
     /// Publishes the lookups whose entries differ at a peer.
-    fn compare_with_peers(&mut self, mono_ns: u64) {
+    fn compare_with_peers(&mut self, mono: Monotonic) {
         let shared = self.shared;
         let node = &mut self.node;
-        let differences = self.lookups.run(&shared.attributes.load(), node, mono_ns);
+        let differences = self.lookups.run(&shared.attributes.load(), node, mono);
         if **shared.lookup_differences.load() != differences {
             shared.lookup_differences.store(Arc::new(differences));
         }
@@ -86,7 +87,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             .sources(now)
             .any(|source| source.standing == SourceStanding::CatchingUp);
         let circumstances = Circumstances {
-            cluster_ns: now.cluster_ns,
+            cluster: now.cluster,
             loss: status.loss(),
             has_counts: !is_catching_up && !self.is_loading(),
         };
@@ -122,20 +123,20 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
     /// Does the periodic checks, and publishes a snapshot if a reader waits or the monitor needs
     /// one. A driver that has suspended its polling, because requests are rare, does not wake for
     /// either.
-    pub(super) fn review_if_due(&mut self, mono_ns: u64) {
-        let is_wanted = self.shared.snapshots.is_wanted() || mono_ns >= self.snapshot_due_ns;
-        if !is_wanted && mono_ns < self.review_due_ns {
+    pub(super) fn review_if_due(&mut self, mono: Monotonic) {
+        let is_wanted = self.shared.snapshots.is_wanted() || mono >= self.snapshot_due_at;
+        if !is_wanted && mono < self.review_due_at {
             return;
         }
         let rules = self.blueprint.names.len() as u64;
         let interval_ns = SNAPSHOT_EVERY_NS.max(SNAPSHOT_PER_RULE_NS * rules);
-        self.review_due_ns = mono_ns.saturating_add(interval_ns);
+        self.review_due_at = mono.saturating_add(interval_ns);
         if let Some(ticker) = &*self.shared.ticker.load() {
             ticker();
         }
-        self.check_health(mono_ns);
+        self.check_health(mono);
         self.update_allowlist();
-        self.compare_with_peers(mono_ns);
+        self.compare_with_peers(mono);
         self.node.review_crashes();
         self.exchange_billing();
         // Replicate which peers have stopped for good, since an export need not wait for their
@@ -147,12 +148,12 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         // Publish the status of exact limits, under which one member owns each key.
         self.kept.exact.publish(&self.node, now);
         if is_wanted {
-            self.snapshot_due_ns = mono_ns.saturating_add(interval_ns.max(UNREAD_EVERY_NS));
-            self.publish_snapshot(mono_ns);
+            self.snapshot_due_at = mono.saturating_add(interval_ns.max(UNREAD_EVERY_NS));
+            self.publish_snapshot(mono);
         }
     }
 
-    fn publish_snapshot(&mut self, mono_ns: u64) {
+    fn publish_snapshot(&mut self, mono: Monotonic) {
         self.publish_exports();
         let Origin { node, incarnation } = self.node.origin();
         let bounds = self.node.bounds(self.now());
@@ -168,7 +169,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             session: self.blueprint.session(),
             local_addr: self.port.local_addr(),
             rules: self.blueprint.names.clone(),
-            stands_in_for: self.port.stands_in_for(),
+            fallback_for: self.port.fallback_for(),
             socket_buffers: self.port.buffers(),
             discovered: self.discovered,
             sources: self
@@ -185,7 +186,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             pump_stats: self.pump.stats(),
             stats: self.kept.stats,
             clock_correction_ns: self.clock_offset_ns,
-            taken_mono_ns: mono_ns,
+            taken_at: mono,
             running: true,
         };
         // While the state file loads, or without a cluster, the socket is unbound on purpose. The
@@ -198,6 +199,6 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             }
         }
         // Readers accept this snapshot as fresh until the next review is due.
-        self.shared.snapshots.publish(snapshot, self.review_due_ns);
+        self.shared.snapshots.publish(snapshot, self.review_due_at);
     }
 }

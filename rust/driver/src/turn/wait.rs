@@ -10,9 +10,10 @@ use std::time::Duration;
 use gabion_pipeline::idle::Plan;
 use gabion_pipeline::wake::Sleep;
 use gabion_pump::Counters;
+use gabion_rule::Monotonic;
 
 use super::Loop;
-use crate::clock::monotonic_ns;
+use crate::clock::monotonic_now;
 use crate::discovery::Discovery;
 use crate::limits::{BURST_PAUSE_MAX_NS, POLL_MIN_NS, TIMER_EARLY_NS};
 use crate::socket::Binder;
@@ -22,28 +23,28 @@ use crate::wake::first_of;
 impl<T: Counters, B: Binder> Loop<'_, T, B> {
     /// Sleeps until a deadline, socket readiness or a signal from another thread.
     pub(super) async fn wait(&mut self) {
-        let mono_ns = monotonic_ns();
-        let sleep = self.plan_sleep(mono_ns);
-        let burst_ns = sleep.poll_ns.saturating_sub(mono_ns);
-        if burst_ns < BURST_PAUSE_MAX_NS && !self.kept.exact.is_active(mono_ns) {
+        let mono = monotonic_now();
+        let sleep = self.plan_sleep(mono);
+        let burst_ns = sleep.poll_at.nanos_since(mono);
+        if burst_ns < BURST_PAUSE_MAX_NS && !self.kept.exact.is_active(mono) {
             // Urgent updates are due sooner than tokio's timers can fire.
             std::thread::sleep(Duration::from_nanos(burst_ns));
             tokio::task::yield_now().await;
         } else {
-            let pause = self.pause(sleep.until_ns, mono_ns);
+            let pause = self.pause(sleep.until, mono);
             self.wait_for_event(pause, sleep.wakeable).await;
         }
         if self.rest.is_resting()
             && let Some(idle) = self.shared.waker.idle()
         {
-            let mono_ns = monotonic_ns();
+            let mono = monotonic_now();
             // The node takes a long gap between turns for a stall, and widens the bound that it
             // reports on excess hits. No hits wait during a rest, so only the time since the rest
             // should have ended, by its timer or by a request, counts as a stall.
-            let late_ns = self.rest.end(idle, mono_ns).unwrap_or(0);
-            self.node.rested_until(mono_ns - late_ns);
+            let late_ns = self.rest.end(idle, mono).unwrap_or(0);
+            self.node.rested_until(mono - late_ns);
         } else if self.is_unhurried() {
-            self.node.rested_until(monotonic_ns());
+            self.node.rested_until(monotonic_now());
         }
     }
 
@@ -53,14 +54,19 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
     /// and follows the node's rounds of urgent updates (`rounds`). `grants` has the timeouts of
     /// requests that wait under exact limits. `idle` is the record through which a request ends a
     /// rest, and is `None` if the host does not report its requests.
-    fn plan_sleep(&mut self, mono_ns: u64) -> Sleep {
+    fn plan_sleep(&mut self, mono: Monotonic) -> Sleep {
         let passes = self.pump.stats().scrub_passes;
         let rounds = self.node.stats().rounds;
         let now = self.now();
         let grants = &self.kept.exact.grants;
-        let grants_ns = grants.deadline_ns(&self.node);
-        let deadline_ns = self.node.next_deadline().into_iter().chain(grants_ns).min();
-        let sleep = self.schedule.sleep(mono_ns, passes, rounds, deadline_ns);
+        let grants_deadline = grants.deadline(&self.node);
+        let deadline = self
+            .node
+            .next_deadline()
+            .into_iter()
+            .chain(grants_deadline)
+            .min();
+        let sleep = self.schedule.sleep(mono, passes, rounds, deadline);
         // A request would have to end a rest by a system call, although nobody waits for its hits.
         if self.is_unhurried() {
             return sleep;
@@ -69,25 +75,25 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             return sleep;
         };
         let plan = Plan {
-            now_ns: mono_ns,
+            now: mono,
             longest_ns: self.pump.longest_rest_ns(&self.node, grants, now),
-            deadline_ns,
+            deadline,
         };
         self.rest.begin(idle, sleep, plan)
     }
 
-    /// The length of the timer for a sleep until `until_ns`, or until an earlier attempt to bind or
+    /// The length of the timer for a sleep until `until`, or until an earlier attempt to bind or
     /// step of a survey. Except in a rest it is shortened, since tokio rounds timers up.
-    fn pause(&self, until_ns: u64, mono_ns: u64) -> Duration {
-        let mut due_ns = until_ns;
+    fn pause(&self, until: Monotonic, mono: Monotonic) -> Duration {
+        let mut due_at = until;
         // While gossip is held, for the state file or for lack of a cluster, no bind is attempted.
-        if let Some(retry_ns) = self.port.retry_at_ns()
+        if let Some(retry_at) = self.port.retry_at()
             && !self.holds_gossip()
         {
-            due_ns = due_ns.min(retry_ns);
+            due_at = due_at.min(retry_at);
         }
-        if let Some(survey_ns) = self.kept.commands.surveyor.deadline_ns() {
-            due_ns = due_ns.min(survey_ns);
+        if let Some(survey_at) = self.kept.commands.surveyor.deadline() {
+            due_at = due_at.min(survey_at);
         }
         // An early timer would cost a resting driver a second wake-up.
         let early_ns = if self.rest.is_resting() {
@@ -95,7 +101,7 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         } else {
             TIMER_EARLY_NS
         };
-        let pause_ns = due_ns.saturating_sub(mono_ns).saturating_sub(early_ns);
+        let pause_ns = due_at.nanos_since(mono).saturating_sub(early_ns);
         // At least 0.1 ms, which tokio rounds up to its next tick, so the loop never spins.
         Duration::from_nanos(pause_ns.max(POLL_MIN_NS - TIMER_EARLY_NS))
     }

@@ -25,38 +25,38 @@ pub(crate) enum Headers {
 }
 
 /// Room for the names and values of one kind of headers.
-pub(super) type Room = MaybeUninit<[[Buffer; 2]; LISTED_MAX]>;
+pub(super) type HeaderArray = MaybeUninit<[[Buffer; 2]; LISTED_MAX]>;
 
-/// The headers in a room, which is filled at the first read. The listing only borrows the room: if
-/// the array were a field, the compiler would zero it along with the other fields.
+/// The headers in an array, which is filled at the first read. The listing only borrows the array:
+/// if the array were a field, the compiler would zero it along with the other fields.
 pub(super) struct Listing<'r> {
     state: Cell<State>,
-    /// The first element of the `Room`, or null if there is none.
-    room: *mut [Buffer; 2],
-    borrowed: PhantomData<&'r mut Room>,
+    /// The first element of the `HeaderArray`, or null if there is none.
+    array: *mut [Buffer; 2],
+    borrowed: PhantomData<&'r mut HeaderArray>,
 }
 
 #[derive(Clone, Copy)]
 enum State {
     /// Envoy has not been asked for the headers yet.
     Unread,
-    /// The room holds this many headers.
+    /// The array holds this many headers.
     Listed(usize),
-    /// There is no room, there are too many headers, or Envoy has none of this kind.
+    /// There is no array, there are too many headers, or Envoy has none of this kind.
     Unavailable,
 }
 
 impl<'r> Listing<'r> {
-    /// Without a room, every header is looked up by Envoy.
+    /// Without an array, every header is looked up by Envoy.
     #[inline(always)]
-    pub(super) fn new(room: Option<&'r mut Room>) -> Self {
-        let (state, room) = match room {
-            Some(room) => (State::Unread, room.as_mut_ptr().cast()),
+    pub(super) fn new(array: Option<&'r mut HeaderArray>) -> Self {
+        let (state, array) = match array {
+            Some(array) => (State::Unread, array.as_mut_ptr().cast()),
             None => (State::Unavailable, null_mut()),
         };
         Listing {
             state: Cell::new(state),
-            room,
+            array,
             borrowed: PhantomData,
         }
     }
@@ -68,10 +68,11 @@ impl<'r> Listing<'r> {
     /// `stream` is that of the running hook. These headers do not change while `self` is in use.
     #[inline(always)]
     unsafe fn read(&self, stream: Object, of: Headers) -> Option<Listed<'_>> {
-        let room = self.room;
+        let array = self.array;
         if let State::Unread = self.state.get() {
             let count = call!(http_get_headers_size(stream, of as u32));
-            let is_listed = count <= LISTED_MAX && call!(http_get_headers(stream, of as u32, room));
+            let is_listed =
+                count <= LISTED_MAX && call!(http_get_headers(stream, of as u32, array));
             self.state.set(if is_listed {
                 State::Listed(count)
             } else {
@@ -81,8 +82,8 @@ impl<'r> Listing<'r> {
         let State::Listed(count) = self.state.get() else {
             return None;
         };
-        // SAFETY: Envoy has written as many as it counted, and the room is not written again.
-        Some(Listed(unsafe { std::slice::from_raw_parts(room, count) }))
+        // SAFETY: Envoy has written as many as it counted, and the array is not written again.
+        Some(Listed(unsafe { std::slice::from_raw_parts(array, count) }))
     }
 }
 
@@ -160,8 +161,8 @@ impl HostStream<'_> {
     /// cannot be listed, since one of them might be wanted.
     #[inline]
     pub(crate) fn response_lacks(&self, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
-        let mut room = Room::uninit();
-        let listing = Listing::new(Some(&mut room));
+        let mut array = HeaderArray::uninit();
+        let listing = Listing::new(Some(&mut array));
         // SAFETY: a setter would need `self` mutably.
         let listed = unsafe { listing.read(self.object, Headers::Response) };
         listed.is_some_and(|listed| !listed.iter().any(|[name, _]| is_wanted(name)))

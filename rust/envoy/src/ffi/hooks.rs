@@ -15,7 +15,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr::{null, null_mut};
 
 use super::abi::{self, Buffer, Object};
-use super::headers::Room;
+use super::headers::HeaderArray;
 use super::{HostFilter, HostStream};
 use crate::config::Route;
 use crate::members::Filter;
@@ -65,19 +65,19 @@ struct Bound {
     filter: *const Filter,
 }
 
-/// Turns a hook's pointers into references and runs `hook`; `None` if it panics. `room` is space
+/// Turns a hook's pointers into references and runs `hook`; `None` if it panics. `array` is space
 /// for the list of the request's headers, for a hook that reads them.
 #[inline(always)]
 unsafe fn on_stream<T>(
     host: Object,
     bound: *const Bound,
-    room: Option<&mut Room>,
+    array: Option<&mut HeaderArray>,
     hook: impl FnOnce(&Stream, &Filter, &mut HostStream<'_>) -> T,
 ) -> Option<T> {
     // SAFETY: it is an argument of the running hook.
     let bound = unsafe { bound.as_ref()? };
     // SAFETY: as above.
-    let mut host = unsafe { HostStream::new(host, room) };
+    let mut host = unsafe { HostStream::new(host, array) };
     // SAFETY: a filter outlives its streams.
     let filter = unsafe { &*bound.filter };
     let result = caught(|| hook(&bound.stream, filter, &mut host));
@@ -172,9 +172,9 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_request_headers(
     host: Object,
     stream: *const Bound,
 ) -> u32 {
-    let mut room = Room::uninit();
+    let mut array = HeaderArray::uninit();
     // SAFETY: as in the module's comment.
-    match unsafe { on_stream(host, stream, Some(&mut room), Stream::start) } {
+    match unsafe { on_stream(host, stream, Some(&mut array), Stream::start) } {
         // `None` means that the step has panicked, which admits the request.
         Some(Step::Pass) | None => CONTINUE,
         Some(Step::Answered) => STOP,
@@ -194,9 +194,9 @@ unsafe extern "C" fn envoy_dynamic_module_on_http_filter_scheduled(
     host: Object,
     stream: *const Bound,
 ) {
-    let mut room = Room::uninit();
+    let mut array = HeaderArray::uninit();
     // SAFETY: as in the module's comment.
-    let step = unsafe { on_stream(host, stream, Some(&mut room), Stream::wake) };
+    let step = unsafe { on_stream(host, stream, Some(&mut array), Stream::wake) };
     // SAFETY: as above.
     let host = unsafe { HostStream::new(host, None) };
     match step {

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use tracing::Level;
 
 use super::abi::{Buffer, Object, envoy};
-use super::headers::{Listing, Room};
+use super::headers::{HeaderArray, Listing};
 use crate::response::Rejection;
 
 /// Calls a required callback by its name.
@@ -85,8 +85,8 @@ pub(crate) fn on_exit(handler: extern "C" fn()) {
 /// A request, for the duration of one hook. What it returns is valid until a setter is called.
 pub(crate) struct HostStream<'h> {
     pub(super) object: Object,
-    /// The list of the request's headers, which is fetched at the first read. It has a `Room`, an
-    /// array on the hook's stack, only in the hooks that decide a request.
+    /// The list of the request's headers, which is fetched at the first read. It has an array only
+    /// in the hooks that decide a request.
     pub(super) request_headers: Listing<'h>,
 }
 
@@ -94,10 +94,10 @@ impl<'h> HostStream<'h> {
     /// # Safety
     /// `stream` is the argument of the running hook, and the result does not outlive that.
     #[inline(always)]
-    pub(super) unsafe fn new(stream: Object, room: Option<&'h mut Room>) -> Self {
+    pub(super) unsafe fn new(stream: Object, array: Option<&'h mut HeaderArray>) -> Self {
         HostStream {
             object: stream,
-            request_headers: Listing::new(room),
+            request_headers: Listing::new(array),
         }
     }
 

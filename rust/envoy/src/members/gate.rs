@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use super::keeper;
+use super::reconciler;
 
 /// After this time the requests are decided with what the member has.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -18,7 +18,7 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 pub(crate) struct Gate {
     is_open: AtomicBool,
     /// Whether a request has come, so that the filter's listener is no longer warming.
-    is_reached: AtomicBool,
+    is_active: AtomicBool,
     opened: Notify,
 }
 
@@ -27,13 +27,13 @@ impl Gate {
         self.is_open.load(Ordering::Acquire)
     }
 
-    pub(super) fn is_reached(&self) -> bool {
-        self.is_reached.load(Ordering::Acquire)
+    pub(super) fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Acquire)
     }
 
     /// Marks the gate as if a request had come, for a filter that should take effect without one.
-    pub(super) fn mark_reached(&self) {
-        self.is_reached.store(true, Ordering::Release);
+    pub(super) fn activate(&self) {
+        self.is_active.store(true, Ordering::Release);
     }
 
     pub(super) fn open(&self) {
@@ -45,8 +45,8 @@ impl Gate {
     /// reload cannot block requests for longer.
     pub(crate) async fn pass(&self) {
         let opened = self.opened.notified(); // before the check, so that no opening is missed
-        if !self.is_reached.swap(true, Ordering::AcqRel) {
-            keeper::wake();
+        if !self.is_active.swap(true, Ordering::AcqRel) {
+            reconciler::wake();
         }
         if self.is_open() {
             return;

@@ -75,7 +75,7 @@ impl Version {
     /// Identifies the whole text, which the two fingerprints cover between them. It is equal for
     /// texts that differ only in their layout.
     fn text_id(&self) -> (u64, u64) {
-        (self.config.fingerprint, self.config.frame_fingerprint)
+        (self.config.fingerprint, self.config.non_policy_fingerprint)
     }
 
     fn has_settings_of(&self, other: &Version) -> bool {
@@ -112,35 +112,35 @@ impl Version {
     }
 }
 
-/// Orders a member's accepted filters, which are newest first, by precedence: the reached filters
-/// come first, and within each group the newest. Also returns how many are reached.
+/// Orders a member's accepted filters, which are newest first, by precedence: the active filters
+/// come first, and within each group the newest. Also returns how many are active.
 ///
 /// A filter that has had no request may belong to a listener that is still warming, for example
-/// while it waits for its routes, and so must not displace a reached filter. Two kinds of filter
-/// count as reached without a request: the [`unchanged`] successor of a reached filter, and a
-/// filter that shares a [`joint`] change with a reached filter.
+/// while it waits for its routes, and so must not displace an active filter. Two kinds of filter
+/// count as active without a request: the [`unchanged`] successor of an active filter, and a
+/// filter that shares a [`joint`] change with an active filter.
 pub(super) fn by_precedence(accepted: &[Entry]) -> (Vec<Entry>, usize) {
     // A request can come at any moment, so each gate is read only once. With a second read, a
-    // filter could count as reached although the filters that share its change were not sought, and
+    // filter could count as active although the filters that share its change were not sought, and
     // would serve without their new attributes.
-    let mut are_reached = Vec::from_iter(accepted.iter().map(|entry| entry.gate.is_reached()));
-    let successors = unchanged::successors(accepted, &are_reached);
-    let followers = joint::followers(accepted, &are_reached);
-    for index in successors.into_iter().chain(followers) {
-        accepted[index].gate.mark_reached();
-        are_reached[index] = true;
+    let mut are_active = Vec::from_iter(accepted.iter().map(|entry| entry.gate.is_active()));
+    let successors = unchanged::successors(accepted, &are_active);
+    let together = joint::filters_to_activate_together(accepted, &are_active);
+    for index in successors.into_iter().chain(together) {
+        accepted[index].gate.activate();
+        are_active[index] = true;
     }
-    let mut reached = Vec::new();
+    let mut active = Vec::new();
     let mut others = Vec::new();
-    for (entry, is_reached) in accepted.iter().zip(are_reached) {
-        if is_reached {
-            reached.push(entry.clone());
+    for (entry, is_active) in accepted.iter().zip(are_active) {
+        if is_active {
+            active.push(entry.clone());
         } else {
             others.push(entry.clone());
         }
     }
-    let count = reached.len();
-    ([reached, others].concat(), count)
+    let count = active.len();
+    ([active, others].concat(), count)
 }
 
 /// The versions that make up a member's configuration.
@@ -202,7 +202,7 @@ impl Selection {
     pub(super) fn is_like(&self, other: &Selection) -> bool {
         self.shares == other.shares
             && self.settings() == other.settings()
-            && self.frames_of_files() == other.frames_of_files()
+            && self.texts_with_files() == other.texts_with_files()
             && self.retired == other.retired
             && self.supplied() == other.supplied()
             && self.disagreement == other.disagreement
@@ -211,7 +211,7 @@ impl Selection {
     /// The text ids of the selected versions that have a `rules_file`, and those of the standbys.
     /// They matter because a selected version can refuse an edit of its file, and a standby can
     /// warn of one.
-    fn frames_of_files(&self) -> [BTreeSet<(u64, u64)>; 2] {
+    fn texts_with_files(&self) -> [BTreeSet<(u64, u64)>; 2] {
         [&self.versions, &self.standbys].map(|all| {
             let watching = all.iter().filter(|version| version.config.has_file);
             watching.map(|version| version.text_id()).collect()

@@ -45,7 +45,7 @@ pub struct GossipConfig {
 
 impl GossipConfig {
     /// Whether the cluster is named, by either setting.
-    pub fn has_cluster(&self) -> bool {
+    pub(super) fn has_cluster(&self) -> bool {
         self.cluster_id.is_some() || self.cluster_id_hash.is_some()
     }
 

@@ -15,7 +15,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
 /// A millisecond in nanoseconds, for the bounds of [`time`].
-pub const MILLISECOND: u64 = 1_000_000;
+pub(super) const MILLISECOND: u64 = 1_000_000;
 /// An hour in nanoseconds, for the bounds of [`time`].
 pub const HOUR: u64 = 3_600_000 * MILLISECOND;
 

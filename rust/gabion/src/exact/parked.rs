@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use dashmap::DashMap;
 use gabion_admit::queue::Queueing;
-use gabion_driver::{ExactLink, monotonic_ns};
+use gabion_driver::{ExactLink, monotonic_now};
 use gabion_node::Waiter;
 use gabion_pump::Command;
 use gabion_wire::Release;
@@ -212,7 +212,7 @@ impl Owners {
             .backstop_ns(claims, link.round_trip_ns());
         let queue_ns = queueing
             .as_ref()
-            .map_or(0, |queueing| queueing.time_left_ns(monotonic_ns()));
+            .map_or(0, |queueing| queueing.time_left_ns(monotonic_now()));
         let timeout_ns = (timeout_ns + queue_ns).min(patience_ns);
         // The driver gets an earlier deadline than the caller's, so that its ruling arrives in
         // time.

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use gabion_pipeline::lifecycle::{Decided, End, Estimate, Host, Lifecycle, Queued, Terms};
+use gabion_rule::ClusterTime;
 use gabion_table::in_flight::Slots;
 
 use crate::exact::{Owners, Permit};
@@ -55,17 +56,14 @@ impl Flight {
         host: &impl Host,
         end: End,
         estimate: Estimate,
-        now_ns: u64,
+        now: ClusterTime,
     ) {
         let terms = Terms {
             end,
             can_ask: owners.is_asking(),
             estimate,
         };
-        self.claims = self
-            .life
-            .begin(batch, host, terms, now_ns)
-            .unwrap_or_default();
+        self.claims = self.life.begin(batch, host, terms, now).unwrap_or_default();
         // The request has waited, but its rules now need neither the old rulings nor new claims, as
         // after a reload. Dropping the permit returns any grants.
         if self.has_waited && !self.life.is_ruled() && self.claims.is_empty() {
@@ -113,7 +111,7 @@ impl Flight {
             return tokio::time::sleep(delay).await;
         }
         let claims = std::mem::take(&mut self.claims);
-        let queueing = self.life.queueing(gabion_driver::monotonic_ns());
+        let queueing = self.life.queueing(gabion_driver::monotonic_now());
         // An earlier permit is dropped only after the new claims are sent, so that the request
         // keeps its position in a queue.
         let previous = self.permit.take();

@@ -8,9 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
 
 use gabion_admin::slots::LEASE_RESULTS;
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_pipeline::leases::LeaseBook;
 use gabion_pipeline::lifecycle::{Lifecycle, Single};
+use gabion_rule::Monotonic;
 use gabion_rule::in_flight::{Part, Report};
 use gabion_support::sync::lock;
 use gabion_support::throttle::Throttle;
@@ -93,9 +94,9 @@ impl Leased {
     }
 }
 
-/// The leases of a member. Their expiries are times of the monotonic clock.
+/// The leases of a member.
 pub(crate) struct Leases {
-    shards: [Mutex<LeaseBook<Leased>>; SHARDS],
+    shards: [Mutex<LeaseBook<Leased, Monotonic>>; SHARDS],
     /// Hashes `serial` into lease numbers. It is keyed at random, so that one id does not reveal
     /// the next.
     numbers: RandomState,
@@ -142,11 +143,13 @@ impl Leases {
 
     /// Locks the shard of a lease. Lease numbers are random, so their lowest byte spreads them
     /// evenly.
-    pub(crate) fn shard(&self, lease: u64) -> MutexGuard<'_, LeaseBook<Leased>> {
+    pub(crate) fn shard(&self, lease: u64) -> MutexGuard<'_, LeaseBook<Leased, Monotonic>> {
         lock(&self.shards[usize::from(lease.to_le_bytes()[0]) % SHARDS])
     }
 
-    pub(crate) fn shards(&self) -> impl Iterator<Item = MutexGuard<'_, LeaseBook<Leased>>> {
+    pub(crate) fn shards(
+        &self,
+    ) -> impl Iterator<Item = MutexGuard<'_, LeaseBook<Leased, Monotonic>>> {
         self.shards.iter().map(lock)
     }
 
@@ -167,13 +170,13 @@ impl Leases {
         let (count, throttle) = &self.ended[end as usize];
         let total = count.fetch_add(1, Relaxed) + 1;
         match end {
-            End::Expired if throttle.pass(monotonic_ns()) => tracing::warn!(
+            End::Expired if throttle.pass(monotonic_now()) => tracing::warn!(
                 event = "slot_expired",
                 total,
                 "a slot was not released before its expiry, so its request pays any estimate; \
                  check that the caller releases it, or raise the rule's expiry"
             ),
-            End::Unknown if throttle.pass(monotonic_ns()) => tracing::warn!(
+            End::Unknown if throttle.pass(monotonic_now()) => tracing::warn!(
                 event = "slot_unknown",
                 total,
                 total_cost = self.missed_cost.load(Relaxed),

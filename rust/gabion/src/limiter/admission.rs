@@ -219,7 +219,8 @@ impl Limiter {
     /// - {name: output, domain: llm, descriptors: [{key: user}], rate: 1r/h, burst: 1000,
     ///    reserve: true}")
     /// .build()?;
-    /// let (ann, tokens) = ([("user", "ann")], [("input", 4000), ("output", 800)]);
+    /// let ann = [("user", "ann")];
+    /// let tokens = [("input", 4000), ("output", 800)];
     /// let call = limiter.reserve_each(&ann, &tokens).await;
     /// assert_eq!(limiter.reserve_each(&ann, &tokens).await.rule(), Some("output"));
     /// call.settle_each(&[("output", 150)]);

@@ -1,7 +1,7 @@
 //! Looks up the estimates and costs that a program gives by rule name, as in
 //! `Limiter::reserve_each` and `Guard::settle_each`.
 
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_rule::RuleTable;
 use gabion_support::throttle::Throttle;
 
@@ -21,7 +21,7 @@ pub(super) fn warn_of_unknown(amounts: Amounts<'_>, rules: &RuleTable, domain: &
     let Some(rule) = names.find(|name| rules.by_name(domain, name).is_none()) else {
         return;
     };
-    if THROTTLE.pass(monotonic_ns()) {
+    if THROTTLE.pass(monotonic_now()) {
         let text = "an estimate or a cost was ignored because the policy has no such rule";
         tracing::warn!(event = "cost_invalid", rule, "{text}");
     }

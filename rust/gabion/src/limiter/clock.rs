@@ -7,7 +7,8 @@
 
 use std::hint::cold_path;
 
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
+use gabion_rule::Monotonic;
 
 /// For how long one reading of the system clock is used. This also bounds the error.
 const READING_LIFE_NS: u64 = 1_000_000;
@@ -18,7 +19,7 @@ pub(super) type CpuCounter = quanta::Clock;
 /// One thread's last reading of both clocks.
 pub(super) struct Stopwatch {
     ticks: u64,
-    monotonic_ns: u64,
+    reading: Monotonic,
 }
 
 impl Default for Stopwatch {
@@ -26,7 +27,7 @@ impl Default for Stopwatch {
     fn default() -> Self {
         Stopwatch {
             ticks: u64::MAX,
-            monotonic_ns: 0,
+            reading: Monotonic::ZERO,
         }
     }
 }
@@ -34,26 +35,26 @@ impl Default for Stopwatch {
 impl Stopwatch {
     /// The present time. Without a counter, every call reads the system clock.
     #[inline(always)]
-    pub(super) fn monotonic_ns(&mut self, counter: Option<&CpuCounter>) -> u64 {
+    pub(super) fn now(&mut self, counter: Option<&CpuCounter>) -> Monotonic {
         match counter {
-            Some(counter) => self.read(counter, monotonic_ns),
-            None => monotonic_ns(),
+            Some(counter) => self.read(counter, monotonic_now),
+            None => monotonic_now(),
         }
     }
 
     #[inline(always)]
-    fn read(&mut self, counter: &CpuCounter, system_ns: impl FnOnce() -> u64) -> u64 {
+    fn read(&mut self, counter: &CpuCounter, system_now: impl FnOnce() -> Monotonic) -> Monotonic {
         // The counter is read before the system clock. If the thread is preempted between the two,
         // the stored ticks are old, so the reading only expires sooner.
         let ticks = counter.raw();
         let elapsed_ns = counter.delta_as_nanos(self.ticks, ticks);
         if ticks >= self.ticks && elapsed_ns < READING_LIFE_NS {
-            return self.monotonic_ns + elapsed_ns;
+            return self.reading + elapsed_ns;
         }
         cold_path();
         self.ticks = ticks;
-        self.monotonic_ns = system_ns();
-        self.monotonic_ns
+        self.reading = system_now();
+        self.reading
     }
 }
 
@@ -65,13 +66,14 @@ mod tests {
     fn the_system_clock_is_read_again_after_a_millisecond_or_a_step_back() {
         let (counter, cpu) = CpuCounter::mock();
         let mut stopwatch = Stopwatch::default();
+        let at = Monotonic::from_nanos;
         cpu.increment(5_000);
-        assert_eq!(stopwatch.read(&counter, || 70), 70);
+        assert_eq!(stopwatch.read(&counter, || at(70)), at(70));
         cpu.increment(999_999);
-        assert_eq!(stopwatch.read(&counter, || 1), 1_000_069);
+        assert_eq!(stopwatch.read(&counter, || at(1)), at(1_000_069));
         cpu.increment(1);
-        assert_eq!(stopwatch.read(&counter, || 1_000_080), 1_000_080);
+        assert_eq!(stopwatch.read(&counter, || at(1_000_080)), at(1_000_080));
         cpu.decrement(1);
-        assert_eq!(stopwatch.read(&counter, || 1_000_090), 1_000_090);
+        assert_eq!(stopwatch.read(&counter, || at(1_000_090)), at(1_000_090));
     }
 }

@@ -291,11 +291,12 @@ impl Figures {
         mut add: impl FnMut(&'static str, &[u8]),
     ) {
         let text = &labels.get(self.enforced.label).text;
-        let shown = (&self.enforced.shown, self.limit);
-        let Ok(()) = full_headers::<Infallible>(families, text, shown, &mut |name, value| {
-            add(name, value);
-            Ok(())
-        });
+        let shown = &self.enforced.shown;
+        let Ok(()) =
+            full_headers::<Infallible>(families, text, shown, self.limit, &mut |name, value| {
+                add(name, value);
+                Ok(())
+            });
     }
 }
 

@@ -17,7 +17,7 @@ pub(super) struct Domain {
     /// The domain's rules, compiled for matching. `None` if all of them are disabled.
     pub(super) program: Option<Arc<Program>>,
     pub(super) attributes: Box<[Attribute]>,
-    /// For each of the table's source slots: the index of its attribute, if the domain has it.
+    /// For each of the table's sources: the index of its attribute, if the domain has it.
     pub(super) by_source: Box<[Option<u16>]>,
     /// The lists of keys that the rules without `match: request` match, as indices of `attributes`.
     pub(super) descriptors: Vec<Vec<usize>>,

@@ -320,8 +320,8 @@ impl Adapter for Inner {
             sampled_at: None,
             frame: None,
         };
-        let now_ns = engine.clock.now_ns();
-        request.explain(domain.as_bytes(), now_ns, &self.reporter.labels, bound)
+        let now = engine.clock.now();
+        request.explain(domain.as_bytes(), now, &self.reporter.labels, bound)
     }
 
     async fn reload(self: &Arc<Self>) -> Result<String, Response> {

@@ -4,7 +4,7 @@
 use gabion_admin::instance::{Instance, RuleState, Summary};
 use gabion_admin::metrics::Format;
 use gabion_observe::events::Events;
-use gabion_rule::RuleTable;
+use gabion_rule::{ClusterTime, RuleTable};
 use gabion_table::RawMem;
 
 use super::Limiter;
@@ -44,8 +44,8 @@ impl Instance for Limiter {
         Some(self.0.runtime.events())
     }
 
-    fn now_ns(&self) -> u64 {
-        self.0.runtime.engine().clock.now_ns()
+    fn now(&self) -> ClusterTime {
+        self.0.runtime.engine().clock.now()
     }
 
     fn summary(&self) -> Summary {

@@ -10,7 +10,7 @@ use gabion_admit::Plan;
 use gabion_admit::headers::RuleText;
 use gabion_observe::overrides::override_unit_at;
 use gabion_pipeline::run::Sole;
-use gabion_pipeline::{Check, Summary};
+use gabion_pipeline::{Check, Location, Summary};
 use gabion_rule::policy::FlagSpec;
 use gabion_rule::{Denial, Mode, Overdraft, OverrideUnit, Pace, Rule, RuleIdx, RuleTable};
 
@@ -234,9 +234,8 @@ fn sole_rule(table: &RuleTable, domain: &str) -> Option<(Box<[u8]>, Sole)> {
     let (Some((rule, index)), None) = (rules.next(), rules.next()) else {
         return None;
     };
-    // A limiter has one counter table, number 0, in which the rule has its own index. `None` keeps
-    // the rule's own limit.
-    let sole = Sole::of(table, index, (0, index), None)?;
+    // `None` keeps the rule's own limit.
+    let sole = Sole::of(table, index, Location::in_first_zone(index), None)?;
     Some((rule.descriptors.first()?.key.as_slice().into(), sole))
 }
 

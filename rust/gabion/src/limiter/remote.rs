@@ -276,9 +276,9 @@ impl<R: Send + Sync + 'static> Limiter<R> {
         call: &Call<'_>,
         batch: &'b mut Batch,
     ) -> Summary<'b> {
-        let now_ns = self.engine().clock.now_ns();
+        let now = self.engine().clock.now();
         call.as_request(&policy.limits, None, |request| {
-            batch.preview_in((call.reference, call.descriptors.len()), request, now_ns)
+            batch.preview_in(call.reference, call.descriptors.len(), request, now)
         })
     }
 }

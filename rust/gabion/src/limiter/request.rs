@@ -13,7 +13,7 @@ use gabion_pipeline::caller::Caller;
 use gabion_pipeline::clients::{Client, counts_by_address, counts_by_forwarded, forwarded_in_key};
 use gabion_pipeline::lifecycle::{Catalog, Host};
 use gabion_rule::queue::Tenant;
-use gabion_rule::{Dropped, Matching, Rule, RuleIdx, RuleTable, Scan};
+use gabion_rule::{ClusterTime, Dropped, Matching, Rule, RuleIdx, RuleTable, Scan};
 use gabion_table::RawMem;
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;
@@ -89,7 +89,7 @@ impl Request<'_> {
     pub(super) fn explain(
         &self,
         domain: &[u8],
-        now_ns: u64,
+        now: ClusterTime,
         labels: &Labels,
         bound: &dyn Fn(usize, &Rule) -> Value,
     ) -> Value {
@@ -97,7 +97,7 @@ impl Request<'_> {
             request: self,
             domain,
             labels,
-            now_ns,
+            now,
         };
         let descriptors = self.descriptors.iter();
         let entries = descriptors.map(|descriptor| descriptor.all.entries());
@@ -185,35 +185,35 @@ impl Request<'_> {
         reporter: &Reporter,
         finding: Finding<'_>,
         is_withheld: bool,
-        now_ns: u64,
+        now: ClusterTime,
     ) {
         if self.is_sampled() || finding.said() != Said::Allowed {
-            self.record(reporter, finding, now_ns);
+            self.record(reporter, finding, now);
         }
         if has_options(&self.policy.ruleset.rules, finding.check) {
             self.recorder(reporter)
-                .rule_options(finding, is_withheld, now_ns);
+                .rule_options(finding, is_withheld, now);
         }
     }
 
     /// Records a sampled or denied key, and logs a denial.
     #[inline(never)]
-    fn record(&self, reporter: &Reporter, finding: Finding<'_>, now_ns: u64) {
+    fn record(&self, reporter: &Reporter, finding: Finding<'_>, now: ClusterTime) {
         let recorder = self.recorder(reporter);
         recorder.key(finding, self.is_sampled());
         if finding.said() == Said::Allowed {
             return;
         }
-        recorder.denial(finding, now_ns);
+        recorder.denial(finding, now);
         let rule = finding.check.rule;
         let throttle = &self.policy.state(rule).denials;
         if let Some(queue) = &reporter.denial_queue {
-            queue.push(throttle, now_ns, || self.log_line(reporter, finding));
+            queue.push(throttle, now, || self.log_line(reporter, finding));
         } else if recorder
             .table
             .rule(rule)
             .is_some_and(|rule| rule.log.is_some())
-            && let Some(suppressed) = throttle.pass(now_ns, DENIALS_PER_SECOND)
+            && let Some(suppressed) = throttle.pass(now, DENIALS_PER_SECOND)
             && let Some(line) = self.log_line(reporter, finding)
         {
             line.log_denial(suppressed);
@@ -245,7 +245,12 @@ impl Request<'_> {
 
     /// Records a delay in the history. Only the longest counts, since the request waits for that.
     #[cold]
-    pub(super) fn record_delay(&self, reporter: &Reporter, delay: LongestDelay<'_>, now_ns: u64) {
+    pub(super) fn record_delay(
+        &self,
+        reporter: &Reporter,
+        delay: LongestDelay<'_>,
+        now: ClusterTime,
+    ) {
         let check = delay.check;
         self.recorder(reporter).delay(Delayed {
             rule: check.rule,
@@ -253,7 +258,7 @@ impl Request<'_> {
             name: &|| recorder::Request::key_name(self, check, &reporter.samples.formatter),
             delay_ms: delay.ns / 1_000_000,
             is_enforced: true,
-            now_ns,
+            now,
         });
     }
 }
@@ -378,7 +383,7 @@ struct Preview<'a> {
     request: &'a Request<'a>,
     domain: &'a [u8],
     labels: &'a Labels,
-    now_ns: u64,
+    now: ClusterTime,
 }
 
 impl Previewed for Preview<'_> {
@@ -391,7 +396,7 @@ impl Previewed for Preview<'_> {
     }
 
     fn preview<'b>(&self, batch: &'b mut Batch) -> Summary<'b> {
-        batch.preview(self.request, self.now_ns)
+        batch.preview(self.request, self.now)
     }
 
     fn answer(&self, summary: &Summary<'_>) -> Answer {

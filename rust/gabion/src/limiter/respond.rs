@@ -5,6 +5,7 @@
 
 use gabion_pipeline::lifecycle::{Decided, End};
 use gabion_pipeline::{Batch, Finding, ReferenceMode, Summary};
+use gabion_rule::ClusterTime;
 
 use super::decider::Reporter;
 use super::decision::Decision;
@@ -36,7 +37,12 @@ pub(super) trait Respond: Copy {
     fn admitted(self, policy: &Policy, summary: &Summary<'_>) -> Self::Response;
 
     /// The response to any other request that is decided.
-    fn decided(self, request: &Request<'_>, summary: &Summary<'_>, now_ns: u64) -> Self::Response;
+    fn decided(
+        self,
+        request: &Request<'_>,
+        summary: &Summary<'_>,
+        now: ClusterTime,
+    ) -> Self::Response;
 
     /// What stands in for the response while the request waits.
     fn parked(self, policy: &Policy, batch: &Batch, open: &OpenRequest) -> Self::Response;
@@ -79,13 +85,18 @@ impl<'l> Respond for &'l Reporter {
     }
 
     #[inline(always)]
-    fn decided(self, request: &Request<'_>, summary: &Summary<'_>, now_ns: u64) -> Decision<'l> {
+    fn decided(
+        self,
+        request: &Request<'_>,
+        summary: &Summary<'_>,
+        now: ClusterTime,
+    ) -> Decision<'l> {
         let decision = Decision::new(request.policy, &self.labels, summary);
         let decision = decision.with_options(request.policy, summary);
         if decision.is_delayed()
             && let Some(delay) = request.policy.longest_delay(summary)
         {
-            request.record_delay(self, delay, now_ns);
+            request.record_delay(self, delay, now);
         }
         decision
     }

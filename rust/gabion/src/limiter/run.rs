@@ -14,7 +14,7 @@ use gabion_observe::zero_hits::warn_if_slot_is_skipped;
 use gabion_pipeline::ReferenceMode;
 use gabion_pipeline::lifecycle::{Decided, End, Estimate};
 use gabion_pipeline::run::{Charged, Progress};
-use gabion_rule::{Dropped, RuleIdx};
+use gabion_rule::{ClusterTime, Dropped, RuleIdx};
 
 use super::clock::Stopwatch;
 use super::decider::Reporter;
@@ -139,13 +139,13 @@ impl Turn<'_> {
     /// The cluster's time. It takes parts of a turn, because the turn's batch is borrowed
     /// meanwhile.
     #[inline(always)]
-    pub(super) fn now_ns(
+    pub(super) fn now(
         services: &Services,
         stopwatch: &mut Stopwatch,
         reporter: &Reporter,
-    ) -> u64 {
+    ) -> ClusterTime {
         let counter = reporter.cpu_counter.as_ref();
-        services.clock.at(stopwatch.monotonic_ns(counter))
+        services.clock.at(stopwatch.now(counter))
     }
 
     /// [`Batch::run`] on the worker's batch, clock and statistics. Any result but an admission goes
@@ -176,9 +176,9 @@ impl Turn<'_> {
             #[inline(always)]
             |selector| select.add(selector),
             #[inline(always)]
-            |_| Turn::now_ns(services, &mut worker.stopwatch, reporter),
+            |_| Turn::now(services, &mut worker.stopwatch, reporter),
             #[inline(always)]
-            |finding, now_ns| count(services, policy, stats, &mut weight, finding, now_ns),
+            |finding, now| count(services, policy, stats, &mut weight, finding, now),
         );
         match progress {
             Progress::Admitted(summary) => {
@@ -237,9 +237,9 @@ pub(super) fn count(
     stats: &OwnStats,
     weight: &mut HitWeight,
     finding: Finding<'_>,
-    now_ns: u64,
+    now: ClusterTime,
 ) {
-    stats.count_admitted(policy, finding, now_ns);
+    stats.count_admitted(policy, finding, now);
     if services.waker().is_some() {
         weight.include(finding.charge.hits, &finding.charge.verdict.reading);
     }
@@ -379,25 +379,25 @@ impl Request<'_> {
         if self.is_sampled() && is_first {
             self.sample_client(&batch.checks, reporter);
         }
-        let now_ns = Turn::now_ns(services, &mut turn.worker.stopwatch, reporter);
+        let now = Turn::now(services, &mut turn.worker.stopwatch, reporter);
         let may_park = self.policy.may_park;
         match &mut open {
             Some(open) if may_park || !is_first => {
-                self.begin(services, batch, open, respond.end(), estimate, now_ns);
+                self.begin(services, batch, open, respond.end(), estimate, now);
                 if open.flight.is_parked() {
                     return respond.parked(self.policy, batch, open);
                 }
             }
-            None if may_park => self.warn_if_inexact(services, batch, reporter, now_ns),
+            None if may_park => self.warn_if_inexact(services, batch, reporter, now),
             _ => {}
         }
         let Reported {
             mut response,
             decided,
         } = match respond.reference() {
-            Some(mode) => self.decide_as_reference(turn, respond, mode, now_ns, weight),
+            Some(mode) => self.decide_as_reference(turn, respond, mode, now, weight),
             None => {
-                let charged = batch.charge(self, now_ns);
+                let charged = batch.charge(self, now);
                 self.report(turn, respond, charged, weight)
             }
         };
@@ -429,12 +429,12 @@ impl Request<'_> {
         charged: Charged,
         weight: &mut HitWeight,
     ) -> Reported<R::Response> {
-        let now_ns = charged.now_ns();
-        let count = self.counting(turn.services, &turn.worker.stats, respond, weight, now_ns);
+        let now = charged.now();
+        let count = self.counting(turn.services, &turn.worker.stats, respond, weight, now);
         let summary = turn.worker.batch.report(charged, count);
         Reported {
-            response: respond.decided(self, &summary, now_ns),
-            decided: Decided::of(&summary, now_ns),
+            response: respond.decided(self, &summary, now),
+            decided: Decided::of(&summary, now),
         }
     }
 
@@ -444,16 +444,18 @@ impl Request<'_> {
         turn: &mut Turn<'_>,
         respond: R,
         mode: &ReferenceMode,
-        now_ns: u64,
+        now: ClusterTime,
         weight: &mut HitWeight,
     ) -> Reported<R::Response> {
         let worker = &mut *turn.worker;
-        let count = self.counting(turn.services, &worker.stats, respond, weight, now_ns);
-        let mode = (Some(mode), self.descriptors.len());
-        let summary = worker.batch.decide_in(mode, self, now_ns, count);
+        let count = self.counting(turn.services, &worker.stats, respond, weight, now);
+        let descriptors = self.descriptors.len();
+        let summary = worker
+            .batch
+            .decide_in(Some(mode), descriptors, self, now, count);
         Reported {
-            response: respond.decided(self, &summary, now_ns),
-            decided: Decided::of(&summary, now_ns),
+            response: respond.decided(self, &summary, now),
+            decided: Decided::of(&summary, now),
         }
     }
 
@@ -466,7 +468,7 @@ impl Request<'_> {
         stats: &OwnStats,
         respond: impl Respond,
         weight: &mut HitWeight,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> impl FnMut(Finding<'_>, bool) {
         let policy = self.policy;
         #[inline(always)]
@@ -475,14 +477,14 @@ impl Request<'_> {
             finding.count(is_withheld, |counter, n| {
                 stats.add(policy, rule, counter, n)
             });
-            stats.note_match(policy, rule, now_ns);
+            stats.note_match(policy, rule, now);
             if let Some(why) = finding.charge.fail_open {
                 services.warnings.fail_open(why.into(), 1);
             }
             if services.waker().is_some() {
                 weight.include(finding.weight(is_withheld), &finding.charge.verdict.reading);
             }
-            self.observe(respond.reporter(), finding, is_withheld, now_ns);
+            self.observe(respond.reporter(), finding, is_withheld, now);
             respond.note(self, finding);
         }
     }
@@ -521,15 +523,15 @@ impl Request<'_> {
         open: &mut OpenRequest,
         end: End,
         estimate: Estimate,
-        now_ns: u64,
+        now: ClusterTime,
     ) {
         // A request must not hold a slot while it is delayed, so its rules with `delay` may be
         // decided first.
         if self.policy.ruleset.rules.any_delays() || open.delayed.is_some() {
-            self.put_delay_first(batch, open, estimate, now_ns);
+            self.put_delay_first(batch, open, estimate, now);
         }
         open.flight
-            .begin(&services.owners, batch, self, end, estimate, now_ns);
+            .begin(&services.owners, batch, self, end, estimate, now);
     }
 
     /// Passes the verdict to the life cycle, which keeps what an admitted request holds.
@@ -547,11 +549,11 @@ impl Request<'_> {
         services: &Services,
         batch: &Batch,
         reporter: &Reporter,
-        now_ns: u64,
+        now: ClusterTime,
     ) {
         let rules = &self.policy.ruleset.rules;
         if let Some(check) = batch.checks.iter().find(|check| takes_slot(check))
-            && reporter.local_checks.pass(now_ns)
+            && reporter.local_checks.pass_by_cluster_time(now)
         {
             tracing::warn!(
                 event = "slot_not_taken",
@@ -565,7 +567,7 @@ impl Request<'_> {
             if rules.exact_name(check.rule).is_none() || !services.owners.is_asking() {
                 continue;
             }
-            if reporter.local_checks.pass(now_ns) {
+            if reporter.local_checks.pass_by_cluster_time(now) {
                 let rule = &rules.rules()[usize::from(check.rule)].name;
                 let text = "a synchronous check decided an exact rule locally; use check_async";
                 tracing::warn!(event = "exact_checked_locally", rule, "{text}");

@@ -46,7 +46,7 @@ impl Inner {
     /// Charges one hit for a request with one attribute. `turn` is the thread's use of the policy
     /// and its buffers for this decision.
     #[inline]
-    pub(super) fn decide_one(&self, (name, value): Entry<'_>) -> Decision<'_> {
+    pub(super) fn decide_one(&self, name: &[u8], value: &[u8]) -> Decision<'_> {
         let sampled_at = self.begin_sample();
         self.with_worker(
             #[inline(always)]
@@ -82,9 +82,10 @@ impl Inner {
         &self,
         turn: &mut Turn<'_>,
         sole: Sole,
-        entry @ (_, value): Entry<'_>,
+        entry: Entry<'_>,
         is_rare: bool,
     ) -> Option<Progress<Decision<'_>>> {
+        let (_, value) = entry;
         let services = turn.services;
         let policy = turn.policy;
         let worker = &mut *turn.worker;
@@ -99,21 +100,14 @@ impl Inner {
         // `end_decision` decides whether to wake the gossip thread.
         let mut weight = HitWeight::default();
         let progress = worker.batch.run_sole(
-            (&OneEntry { ruleset, entry }, table),
-            (check, is_rare),
+            &OneEntry { ruleset, entry },
+            table,
+            check,
+            is_rare,
             #[inline(always)]
-            || Turn::now_ns(services, &mut worker.stopwatch, &self.reporter),
+            || Turn::now(services, &mut worker.stopwatch, &self.reporter),
             #[inline(always)]
-            |finding, now_ns| {
-                count(
-                    services,
-                    policy,
-                    &worker.stats,
-                    &mut weight,
-                    finding,
-                    now_ns,
-                )
-            },
+            |finding, now| count(services, policy, &worker.stats, &mut weight, finding, now),
         );
         Some(match progress {
             Progress::Admitted(shown) => {

@@ -10,7 +10,7 @@ use std::hint::cold_path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
-use gabion_rule::RuleIdx;
+use gabion_rule::{ClusterTime, RuleIdx};
 use try_lock::{Locked, TryLock};
 
 use super::clock::Stopwatch;
@@ -122,22 +122,22 @@ impl OwnStats {
     /// Counts a finding, which is one rule's verdict, for a request that [`Batch::run`] has
     /// admitted.
     #[inline(always)]
-    pub(super) fn count_admitted(&self, policy: &Policy, finding: Finding<'_>, now_ns: u64) {
+    pub(super) fn count_admitted(&self, policy: &Policy, finding: Finding<'_>, now: ClusterTime) {
         let rule = finding.check.rule;
         let Some(stats) = self.0.get(usize::from(rule)) else {
             cold_path();
             let stats = policy.shared_stats(rule);
             finding.count_admitted(|counter, n| stats.add(counter, n));
-            return stats.note_match(now_ns);
+            return stats.note_match(now);
         };
         finding.count_admitted(|counter, n| stats.add_unshared(counter, n));
-        note_match(stats, policy, rule, now_ns);
+        note_match(stats, policy, rule, now);
     }
 
-    pub(super) fn note_match(&self, policy: &Policy, rule: RuleIdx, now_ns: u64) {
+    pub(super) fn note_match(&self, policy: &Policy, rule: RuleIdx, now: ClusterTime) {
         match self.0.get(usize::from(rule)) {
-            Some(stats) => note_match(stats, policy, rule, now_ns),
-            None => policy.shared_stats(rule).note_match(now_ns),
+            Some(stats) => note_match(stats, policy, rule, now),
+            None => policy.shared_stats(rule).note_match(now),
         }
     }
 }
@@ -145,11 +145,11 @@ impl OwnStats {
 /// Records when a rule last matched. The time is kept in whole seconds, so a worker writes to the
 /// shared statistics only once in a second.
 #[inline(always)]
-fn note_match(of_worker: &RuleStats, policy: &Policy, rule: RuleIdx, now_ns: u64) {
-    if of_worker.last_match_s() != Some(now_ns / 1_000_000_000) {
+fn note_match(of_worker: &RuleStats, policy: &Policy, rule: RuleIdx, now: ClusterTime) {
+    if of_worker.last_match_s() != Some(now.as_secs()) {
         cold_path();
-        of_worker.note_match(now_ns);
-        policy.shared_stats(rule).note_match(now_ns);
+        of_worker.note_match(now);
+        policy.shared_stats(rule).note_match(now);
     }
 }
 

@@ -18,7 +18,7 @@ use gabion_observe::events::Events;
 use gabion_observe::sampling::Samples;
 use gabion_observe::timeline::Readings;
 use gabion_observe::values::ValueCounts;
-use gabion_rule::{KeyHasher, OverrideUnit, Rule, RuleIdx, RuleTable};
+use gabion_rule::{ClusterTime, KeyHasher, OverrideUnit, Rule, RuleIdx, RuleTable};
 use gabion_table::RawMem;
 use serde_json::{Value, json};
 
@@ -191,8 +191,8 @@ impl<R: Deref<Target: Adapter>> Instance for View<R> {
         self.policy.overrides()
     }
 
-    fn now_ns(&self) -> u64 {
-        self.adapter.runtime().engine().clock.now_ns()
+    fn now(&self) -> ClusterTime {
+        self.adapter.runtime().engine().clock.now()
     }
 
     fn summary(&self) -> Summary {

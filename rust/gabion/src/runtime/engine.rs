@@ -24,7 +24,7 @@ use gabion_pipeline::stats::Cause;
 
 /// The longest wait of a reload for the last decision under the old policy. A new decision waits
 /// for up to twice as long, since the reload has yet to run its `handover` after that.
-pub const SWITCH_PATIENCE: Duration = Duration::from_millis(20);
+const SWITCH_PATIENCE: Duration = Duration::from_millis(20);
 /// A wait usually lasts microseconds, so it starts with this many yields.
 const YIELDS: u32 = 64;
 /// After that it sleeps: on a busy machine, yielding starves the decision that it waits for.

@@ -5,6 +5,7 @@
 //! decision, under the policy that is active now.
 
 use gabion_pipeline::lifecycle::{Charging, Lifecycle};
+use gabion_rule::ClusterTime;
 use gabion_rule::in_flight::Report;
 
 use super::engine::Engine;
@@ -28,7 +29,11 @@ impl<P: Policy> Engine<P> {
         self.decide(|policy, weight| {
             // Most requests only free a slot, and reading the clock would double that work.
             let charges = flight.life.awaits_status() || flight.life.awaits_cost();
-            let now_ns = if charges { self.clock.now_ns() } else { 0 };
+            let now = if charges {
+                self.clock.now()
+            } else {
+                ClusterTime::ZERO
+            };
             // Called for each rule that the step charges. The request is admitted already, so
             // `false` says that it was not denied.
             let record = &mut |finding: Finding<'_>| {
@@ -43,10 +48,10 @@ impl<P: Policy> Engine<P> {
                 }
                 weight.include(finding.weight(false), &finding.charge.verdict.reading);
                 if finding.check.notifies {
-                    policy.ruleset().notify(finding, now_ns);
+                    policy.ruleset().notify(finding, now);
                 }
             };
-            step(&mut flight.life, policy, &mut Charging { now_ns, record });
+            step(&mut flight.life, policy, &mut Charging { now, record });
             // Tells the members that granted quota for exact keys how it was used.
             flight.send_endings(policy.ruleset().slots());
         });

@@ -6,8 +6,9 @@
 
 use std::time::Duration;
 
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_pipeline::leases::{self, Lease};
+use gabion_rule::Monotonic;
 use gabion_rule::in_flight::Report;
 use gabion_wire::Release;
 
@@ -33,9 +34,9 @@ impl<P: Policy> Engine<P> {
         }
         let entry = Lease {
             is_record: !leases::awaits_expiry(&flight.life),
-            paid_ns: None,
+            paid_at: None,
             request: flight.into(),
-            expiry_ns: monotonic_ns().saturating_add(life_ns),
+            expiry: monotonic_now().saturating_add(life_ns),
         };
         shard.insert(lease, entry);
         let member = self.owners.member();
@@ -86,7 +87,7 @@ impl<P: Policy> Engine<P> {
         };
         let mut flight = entry.request.into_flight();
         self.step(&mut flight, |life, policy, charging| {
-            leases::release(life, entry.paid_ns, policy.ruleset(), report, charging);
+            leases::release(life, entry.paid_at, policy.ruleset(), report, charging);
         });
         self.leases.count(End::Released);
         true
@@ -94,19 +95,19 @@ impl<P: Policy> Engine<P> {
 
     /// Frees the slots of the leases that have expired, and charges their estimates. The gossip
     /// thread calls it.
-    pub(super) fn expire_leases(&self, mono_ns: u64) {
+    pub(super) fn expire_leases(&self, mono: Monotonic) {
         for mut shard in self.leases.shards() {
-            shard.expire(mono_ns, |_, entry| {
+            shard.expire(mono, |_, entry| {
                 let mut flight = entry.request.into_flight();
-                let mut paid_ns = None;
+                let mut paid_at = None;
                 self.step(&mut flight, |life, policy, charging| {
-                    paid_ns = leases::expire(life, policy.ruleset(), charging);
+                    paid_at = leases::expire(life, policy.ruleset(), charging);
                 });
                 self.leases.count(End::Expired);
                 // A reservation stays as a record, since its cost may yet come.
                 flight.life.awaits_cost().then(|| Lease {
                     request: flight.into(),
-                    paid_ns,
+                    paid_at,
                     ..entry
                 })
             });

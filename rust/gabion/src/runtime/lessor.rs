@@ -12,9 +12,10 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_pipeline::leases::{Lease, charge_unmoved};
 use gabion_pump::Fate;
+use gabion_rule::Monotonic;
 use gabion_rule::in_flight::{Report, Transfer};
 use gabion_wire::{Parcel, Release};
 
@@ -33,10 +34,10 @@ pub(super) struct Lessor<P> {
     /// Weak, so that the driver does not keep the engine alive.
     engine: Weak<Engine<P>>,
     state_file: Option<PathBuf>,
-    /// The monotonic time of the last search for saved leases.
-    looked_ns: u64,
+    /// The time of the last search for saved leases.
+    looked_at: Monotonic,
     /// The leases that are on offer to peers, by number.
-    packed: HashMap<u64, Lease<Leased>>,
+    packed: HashMap<u64, Lease<Leased, Monotonic>>,
     /// Read from a file, and not yet given to the driver to deliver.
     releases: Vec<Release>,
 }
@@ -46,7 +47,7 @@ impl<P: Policy> Lessor<P> {
         Lessor {
             engine: Arc::downgrade(engine),
             state_file,
-            looked_ns: 0,
+            looked_at: Monotonic::ZERO,
             packed: HashMap::new(),
             releases: Vec::new(),
         }
@@ -54,7 +55,7 @@ impl<P: Policy> Lessor<P> {
 
     /// Takes over what earlier processes have saved beside the state file.
     pub(super) fn adopt_saved(&mut self) {
-        self.looked_ns = monotonic_ns();
+        self.looked_at = monotonic_now();
         let Some(state_file) = &self.state_file else {
             return;
         };
@@ -80,8 +81,8 @@ impl<P: Policy> Lessor<P> {
         if !shard.has_room(transfer.lease) {
             return false;
         }
-        let now_ns = engine.clock.now_ns();
-        let (adopted, claims) = Lease::adopt(transfer, engine.policy().ruleset(), now_ns);
+        let now = engine.clock.now();
+        let (adopted, claims) = Lease::adopt(transfer, engine.policy().ruleset(), now);
         let mut flight = Flight::of(adopted.request);
         // Under `pace: exact`, one member owns each key and grants its quota. The claims are the
         // request's grants, which this member now holds for it.
@@ -90,10 +91,10 @@ impl<P: Policy> Lessor<P> {
         }
         let entry = Lease {
             request: flight.into(),
-            // `adopt` never gives an expiry before `now_ns`, so the difference is not negative.
-            expiry_ns: monotonic_ns().saturating_add(adopted.expiry_ns - now_ns),
+            // `adopt` never gives an expiry before `now`, so the difference is not negative.
+            expiry: monotonic_now().saturating_add(adopted.expiry - now),
             is_record: adopted.is_record,
-            paid_ns: adopted.paid_ns,
+            paid_at: adopted.paid_at,
         };
         shard.insert(transfer.lease, entry);
         true
@@ -119,7 +120,7 @@ impl<P: Policy> gabion_pump::Lessor for Lessor<P> {
         if engine.end_here(lease, report) {
             return true;
         }
-        if monotonic_ns() >= self.looked_ns + LOOK_NS {
+        if monotonic_now() >= self.looked_at + LOOK_NS {
             self.adopt_saved();
         }
         engine.end_here(lease, report)
@@ -150,16 +151,18 @@ impl<P: Policy> gabion_pump::Lessor for Lessor<P> {
         for mut shard in engine.leases.shards() {
             self.packed.extend(shard.drain());
         }
-        let mono_ns = monotonic_ns();
-        let now_ns = engine.clock.now_ns();
+        let mono = monotonic_now();
+        let now = engine.clock.now();
         let transfers = self.packed.iter().map(|(lease, entry)| Transfer {
             lease: *lease,
-            expiry_ns: match entry.paid_ns {
-                Some(paid_ns) => paid_ns.get(),
-                None if entry.is_record && entry.expiry_ns <= mono_ns => 0,
-                None => now_ns.saturating_add(entry.expiry_ns.saturating_sub(mono_ns)),
+            expiry_ns: match entry.paid_at {
+                Some(paid_at) => paid_at.get().as_nanos(),
+                None if entry.is_record && entry.expiry <= mono => 0,
+                None => now
+                    .saturating_add(entry.expiry.nanos_since(mono))
+                    .as_nanos(),
             },
-            is_paid: entry.paid_ns.is_some(),
+            is_paid: entry.paid_at.is_some(),
             parts: entry.request.parts(),
         });
         transfers.collect()
@@ -247,9 +250,9 @@ impl<P: Policy> gabion_pump::Lessor for Lessor<P> {
 
 /// The trait through which the driver expires leases.
 impl<P: Policy> gabion_pump::Leases for Lessor<P> {
-    fn expire(&self, mono_ns: u64) {
+    fn expire(&self, mono: Monotonic) {
         if let Some(engine) = self.engine.upgrade() {
-            engine.expire_leases(mono_ns);
+            engine.expire_leases(mono);
         }
     }
 

@@ -45,9 +45,9 @@ pub(crate) use admin::{blocking, rule_state};
 pub use changes::losses as reload_losses;
 pub use changes::{Change, What, changes};
 pub(crate) use engine::Entered;
-pub use engine::{Engine, SWITCH_PATIENCE, Services};
+pub use engine::{Engine, Services};
 pub use policy::{Counters, Policy, Resources, Ruleset};
-pub use reload::{Applied, Counts, GOSSIP_PAUSE};
+pub use reload::{Applied, Counts};
 #[cfg(feature = "tower")]
 pub use serve::{generated_token, serve_checked};
 pub use start::{Error, Options, Setup};
@@ -140,7 +140,7 @@ impl<P: Policy> Runtime<P> {
     }
 
     /// Has this member answer from these samples when a peer asks for its busiest keys.
-    pub fn answer_from(&self, samples: &Samples) {
+    pub(crate) fn answer_from(&self, samples: &Samples) {
         let reporter = survey::reporter(samples, &self.hasher, BTreeSet::new());
         self.reporter.store(reporter.clone());
         if let (Some(driver), Some(reporter)) = (self.driver(), reporter) {

@@ -14,7 +14,9 @@ use gabion_observe::history::History;
 use gabion_pipeline::lifecycle::{Catalog, Host};
 use gabion_rule::policy::FlagSpec;
 use gabion_rule::queue::Tenant;
-use gabion_rule::{FlagIdx, KeyHasher, OverrideUnit, RuleError, RuleIdx, RuleTable, Share};
+use gabion_rule::{
+    ClusterTime, FlagIdx, KeyHasher, OverrideUnit, RuleError, RuleIdx, RuleTable, Share,
+};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;
 use gabion_table::{RawMem, Table};
@@ -117,7 +119,7 @@ impl Ruleset {
 
     /// The same rules on another table.
     #[must_use]
-    pub fn moved_to(&self, resources: Resources) -> Self {
+    pub(crate) fn moved_to(&self, resources: Resources) -> Self {
         Self::new(Arc::clone(&self.rules), self.flags.clone(), resources)
     }
 
@@ -146,11 +148,11 @@ impl Ruleset {
 
     /// Reports the thresholds of `notify` that the charge at a request's end has reached.
     #[cold]
-    pub(super) fn notify(&self, finding: Finding<'_>, now_ns: u64) {
+    pub(super) fn notify(&self, finding: Finding<'_>, now: ClusterTime) {
         let decided = Decided {
             rules: &self.rules,
             finding,
-            now_ns,
+            now,
             name: None,
         };
         self.events.notify(decided, self);

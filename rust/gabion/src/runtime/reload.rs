@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use gabion_driver::{Next, monotonic_ns};
+use gabion_driver::{Next, monotonic_now};
 use gabion_lists as lookups;
 use gabion_lists::{Followers, Occasion};
 use gabion_support::sync::lock;
@@ -22,7 +22,7 @@ use crate::cluster::Cluster;
 use crate::specs::{Retained, TableSpecs};
 
 /// The longest wait of a reload for the gossip thread to take the new rules.
-pub const GOSSIP_PAUSE: Duration = Duration::from_secs(5);
+const GOSSIP_PAUSE: Duration = Duration::from_secs(5);
 /// The longest wait of a reload for the saved counts of rules that return.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -153,10 +153,9 @@ impl<P: Policy> Runtime<P> {
         self.restore_returning(&mut installed, &specs)?;
         let before = self.engine.policy();
         // Append the removed rules to `specs`, as far as the table has room for them.
-        let both = (&installed.specs, &mut specs);
-        let retained = installed
-            .retained
-            .carry_over(both, monotonic_ns(), |_| true, fits(bytes));
+        let now = monotonic_now();
+        let earlier = &installed.retained;
+        let retained = earlier.carry_over(&installed.specs, &mut specs, now, |_| true, fits(bytes));
         let counters = before.ruleset().counters.as_ref();
         let table = self.next_table(&specs.table, bytes, counters, &installed.specs)?;
         // Prepare the running driver's next settings, or start a driver at the first rules. No step
@@ -179,7 +178,7 @@ impl<P: Policy> Runtime<P> {
         let events = &self.registry.events;
         events.configure(rules);
         // `names` records customers for usage exports. Lookups keep their entries over the reload.
-        events.names().set_clock(self.engine.clock.now_ns());
+        events.names().set_clock(self.engine.clock.now());
         lookups::inherit(rules, &before.ruleset().rules, Some(events.names()));
         let patience = self.lookup_patience;
         // The old followers save which keys requests have sought in outdated lists, for the new.
@@ -222,7 +221,7 @@ impl<P: Policy> Runtime<P> {
         let table = NextTable::new(specs, bytes, old, old_specs)?;
         if let Some(counters) = table.counters() {
             let uptime_ns = u64::try_from(self.uptime().as_nanos()).unwrap_or(u64::MAX);
-            counters.mark_started(self.engine.clock.now_ns().saturating_sub(uptime_ns));
+            counters.mark_started(self.engine.clock.now().saturating_sub(uptime_ns));
         }
         Ok(table)
     }
@@ -270,8 +269,9 @@ impl<P: Policy> Runtime<P> {
         let mut staged = active.specs.clone();
         let bytes = active.table_bytes;
         let returning = Retained::default().carry_over(
-            (coming, &mut staged),
-            monotonic_ns(),
+            coming,
+            &mut staged,
+            monotonic_now(),
             |name| saved.contains(&name),
             fits(bytes),
         );
@@ -353,7 +353,7 @@ impl<P: Policy> Runtime<P> {
         let counts = match table {
             NextTable::Shared(_) => Counts::Kept,
             NextTable::Successor(new, old) => {
-                let now = || self.engine.clock.now_ns();
+                let now = || self.engine.clock.now();
                 Counts::Carried(new.take_over(&old, &now, &mut std::thread::yield_now))
             }
             NextTable::Fresh(_) => Counts::Fresh,

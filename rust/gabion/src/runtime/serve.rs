@@ -16,7 +16,7 @@ use gabion_admin::api::routes::Route;
 use gabion_admin::api::{Access, Request, Response};
 use gabion_admin::reader::Reader;
 use gabion_admin::survey::{Survey, unanswered};
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_support::admin_token::{AdminToken, GeneratedFile};
 use gabion_support::throttle::Throttle;
 use serde_json::json;
@@ -29,7 +29,7 @@ pub fn generated_token(setting: &str) -> Option<AdminToken> {
     static THROTTLE: Throttle = Throttle::new();
     let token = GeneratedFile::of_this_user().read_or_generate(setting);
     if let Err(error) = &token
-        && THROTTLE.pass(monotonic_ns())
+        && THROTTLE.pass(monotonic_now())
     {
         tracing::warn!(event = "admin_token_unavailable", "{error}");
     }

@@ -149,7 +149,7 @@ impl<P: Policy> Runtime<P> {
             specs => Some(Arc::new(Table::private(setup.table_bytes, specs)?)),
         };
         if let Some(counters) = &counters {
-            counters.mark_started(clock.now_ns()); // strict rules lack earlier hits. spec: pace-7
+            counters.mark_started(clock.now()); // strict rules lack earlier hits. spec: pace-7
         }
         let secret = options.key_secret()?;
         let hasher = secret.hasher();
@@ -165,7 +165,7 @@ impl<P: Policy> Runtime<P> {
         let lookup_patience = options.lookup_patience.unwrap_or(lookups::PATIENCE);
         let events = &registry.events;
         events.configure(rules);
-        events.names().set_clock(clock.now_ns());
+        events.names().set_clock(clock.now());
         let followers =
             Followers::start(rules, Occasion::Start, lookup_patience, None, Some(events));
         let warnings = Warnings::new(options.remedy.unwrap_or(|_| None));
@@ -310,7 +310,7 @@ impl<P: Policy> Runtime<P> {
             if let Some(engine) = engine.upgrade() {
                 let policy = engine.policy();
                 let ruleset = policy.ruleset();
-                look.at(&ruleset.rules, ruleset, engine.clock.now_ns());
+                look.at(&ruleset.rules, ruleset, engine.clock.now());
             }
         })
     }

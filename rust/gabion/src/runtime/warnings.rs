@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_observe::causes::describe;
 use gabion_observe::history::History;
 use gabion_observe::unmatched::{Seen, Unmatched, never_matched};
@@ -73,7 +73,7 @@ impl Warnings {
     /// Counts what was unusual when rules were selected for a descriptor (a request's list of
     /// `key=value` pairs). Returns true if the descriptor was valid, but matched no rule.
     #[inline]
-    pub fn report_match(&self, matched: Matched) -> bool {
+    fn report_match(&self, matched: Matched) -> bool {
         // A private address that is no trusted proxy sent a forwarded header, which was ignored.
         if let Some(peer) = matched.untrusted_peer {
             self.untrusted_peer(peer);
@@ -109,7 +109,7 @@ impl Warnings {
 
     #[cold]
     fn log_evictions(&self, table: &Counters) {
-        if !self.evictions.pass(monotonic_ns()) {
+        if !self.evictions.pass(monotonic_now()) {
             return;
         }
         let now = table.stats();
@@ -136,7 +136,7 @@ impl Warnings {
     /// clock, since a bad clock is one cause.
     fn count(&self, cause: Cause, count: u64) -> bool {
         self.tally.cause(cause, count);
-        self.remedy.is_some() && self.throttles[cause as usize].pass(monotonic_ns())
+        self.remedy.is_some() && self.throttles[cause as usize].pass(monotonic_now())
     }
 
     fn remedy(&self, cause: Cause) -> String {
@@ -146,7 +146,12 @@ impl Warnings {
 
     /// As [`Warnings::report_match`], and logs this request if its names fit no rule.
     #[inline]
-    pub fn report_request(&self, request: Unmatched<'_>, matched: Matched, policy: &impl Policy) {
+    pub(crate) fn report_request(
+        &self,
+        request: Unmatched<'_>,
+        matched: Matched,
+        policy: &impl Policy,
+    ) {
         let is_unmatched = self.report_match(matched);
         if is_unmatched && self.remedy.is_some() {
             let rules = &policy.ruleset().rules;

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use gabion_admit::{Pacing, Plan};
 use gabion_node::LimiterSpec;
 use gabion_node::limits::RETENTION_NS;
+use gabion_rule::Monotonic;
 use gabion_table::SubSpec;
 use gabion_table::limits::RULES_MAX;
 
@@ -26,7 +27,7 @@ pub fn counter_name(spec: &SubSpec) -> u64 {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Retained {
     /// The end of each rule's retention, by [`counter_name`].
-    until_ns: BTreeMap<u64, u64>,
+    until: BTreeMap<u64, Monotonic>,
 }
 
 /// A removed rule whose counters stay.
@@ -36,20 +37,21 @@ struct Removed {
     /// Its `counter_name`.
     name: u64,
     /// The end of its retention.
-    until_ns: u64,
+    until: Monotonic,
 }
 
 impl Retained {
     /// Appends to `specs` the rules of `before` that it lacks, and returns them. `self` describes
-    /// `before`, and `now_ns` is monotonic time.
+    /// `before`.
     ///
     /// `wanted` filters by [`counter_name`], for callers with several tables. `fits` returns
     /// whether a table can hold these rules; if not, those that were removed first are left out.
     #[must_use]
     pub fn carry_over(
         &self,
-        (before, specs): (&TableSpecs, &mut TableSpecs),
-        now_ns: u64,
+        before: &TableSpecs,
+        specs: &mut TableSpecs,
+        now: Monotonic,
         wanted: impl Fn(u64) -> bool,
         fits: impl Fn(&[SubSpec]) -> bool,
     ) -> Retained {
@@ -58,14 +60,10 @@ impl Retained {
         for (index, spec) in before.table.iter().enumerate() {
             let name = counter_name(spec);
             // A rule that was already retained keeps its deadline, so reloads do not extend it.
-            let known_ns = self.until_ns.get(&name).copied();
-            let until_ns = known_ns.unwrap_or_else(|| now_ns + retention_ns(&spec.plan));
-            if now_ns < until_ns && !configured.contains(&name) && wanted(name) {
-                removed.push(Removed {
-                    index,
-                    name,
-                    until_ns,
-                });
+            let known = self.until.get(&name).copied();
+            let until = known.unwrap_or_else(|| now + retention_ns(&spec.plan));
+            if now < until && !configured.contains(&name) && wanted(name) {
+                removed.push(Removed { index, name, until });
             }
         }
 
@@ -102,15 +100,15 @@ impl Retained {
             });
             specs.names.push(before.names[rule.index].clone());
         }
-        let until_ns = removed.iter().map(|rule| (rule.name, rule.until_ns));
+        let until = removed.iter().map(|rule| (rule.name, rule.until));
         Retained {
-            until_ns: until_ns.collect(),
+            until: until.collect(),
         }
     }
 
     /// How many rules are retained.
     pub fn count(&self) -> usize {
-        self.until_ns.len()
+        self.until.len()
     }
 }
 
@@ -153,8 +151,8 @@ mod tests {
             (50, &["d 1r/d, burst: 9"], 0),
         ] {
             let mut next = specs(rules);
-            retained =
-                retained.carry_over((&active, &mut next), hours * HOUR_NS, |_| true, |_| true);
+            let now = Monotonic::from_nanos(hours * HOUR_NS);
+            retained = retained.carry_over(&active, &mut next, now, |_| true, |_| true);
             assert_eq!(retained.count(), kept, "after {hours} hours");
             let lengths = [next.table.len(), next.pump.len(), next.limiters.len()];
             assert_eq!(lengths, [rules.len() + kept; 3]);
@@ -163,11 +161,12 @@ mod tests {
     }
 
     #[test]
-    fn removed_rules_give_way_to_configured_ones() {
+    fn removed_rules_are_evicted_for_configured_rules() {
         let before = specs(&["a 1r/y", "b 1r/y", "c 1r/y", "d 1r/y"]);
         let mut next = specs(&["e 1r/y"]);
         let fits = |rules: &[SubSpec]| rules.len() <= 3;
-        let retained = Retained::default().carry_over((&before, &mut next), 0, |_| true, fits);
+        let retained =
+            Retained::default().carry_over(&before, &mut next, Monotonic::ZERO, |_| true, fits);
         assert_eq!(retained.count(), 2);
         assert_eq!(next.table[1..], before.table[..2]);
     }

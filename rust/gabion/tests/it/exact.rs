@@ -38,7 +38,8 @@ fn await_owners(all: &[Limiter], owners: usize) {
 async fn burst(all: &[Limiter], requests: usize, keys: &[(&'static str, &'static str)]) -> usize {
     let mut checks = JoinSet::new();
     for member in all.iter().cycle().take(requests) {
-        let (member, keys) = (member.clone(), keys.to_vec());
+        let member = member.clone();
+        let keys = keys.to_vec();
         checks.spawn(async move {
             let descriptors = Vec::from_iter(keys.iter().map(std::slice::from_ref));
             let checked = member.check_descriptors_async(&descriptors, 1).await;
@@ -102,7 +103,8 @@ async fn the_layer_of_a_lone_limiter_counts_logins_in_flight() {
     let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
     let (open, gate) = tokio::sync::watch::channel(false);
     let login = move || {
-        let (started, mut gate) = (started.clone(), gate.clone());
+        let started = started.clone();
+        let mut gate = gate.clone();
         async move {
             started.send(()).unwrap();
             gate.wait_for(|open| *open).await.unwrap();

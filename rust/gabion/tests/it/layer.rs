@@ -204,10 +204,8 @@ async fn delayed_requests_are_served_no_faster_than_the_rate() {
     let layer = RateLimitLayer::new(limiter("rate: 20r/s, burst: 9, delay: 0"), |_| {
         [("key", "k")]
     });
-    let (mut app, started) = (
-        Router::new().route("/", get("")).layer(layer),
-        Instant::now(),
-    );
+    let mut app = Router::new().route("/", get("")).layer(layer);
+    let started = Instant::now();
     for _ in 0..4 {
         assert_eq!(status(&mut app, request("/")).await, 200);
     }

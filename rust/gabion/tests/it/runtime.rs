@@ -54,7 +54,8 @@ fn a_reload_keeps_counts_and_a_refused_one_changes_nothing() {
 
 #[test]
 fn checks_on_many_threads_lose_no_hit_to_reloads() {
-    let (a, b) = ("name: a, burst: 20000", "name: b, burst: 24000");
+    let a = "name: a, burst: 20000";
+    let b = "name: b, burst: 24000";
     let policy = |rules: &[&str]| policy(rules).replace("1r/d", "60r/d");
     let limiter = Limiter::builder(policy(&[a])).build().unwrap();
     let done = AtomicBool::new(false);
@@ -114,7 +115,8 @@ fn the_fast_path_answers_and_counts_as_the_general_one() {
         &["name: a, burst: 9", "name: b, burst: 4"],
         &["name: a, burst: 9", "name: b, burst: 4, mode: dry_run"],
     ] {
-        let (both, general) = (limiter(rules), limiter(rules));
+        let both = limiter(rules);
+        let general = limiter(rules);
         for step in 0..400_usize {
             let key = "k".repeat(step * step % 23);
             let name = if step % 17 == 0 { "other" } else { "key" };
@@ -191,7 +193,8 @@ fn a_delay_names_its_own_rule_and_not_the_one_nearest_its_limit() {
 fn a_rule_with_log_writes_its_denials_with_the_key_as_text() {
     let policy = policy(&["name: a, burst: 1, log: {message: slow down, fields: [user]}"]);
     let limiter = Limiter::builder(policy.replace("key: key", "key: user"));
-    let (limiter, user) = (limiter.build().unwrap(), [("user", "a\n\u{202e}")]);
+    let limiter = limiter.build().unwrap();
+    let user = [("user", "a\n\u{202e}")];
     let disk = Scratch::new();
     let file = Arc::new(std::fs::File::create_new(disk.0.join("log")).unwrap());
     let subscriber = tracing_subscriber::fmt()
@@ -243,7 +246,8 @@ async fn the_admin_api_names_a_client_only_to_a_reader_with_the_token() {
 
 #[test]
 fn a_command_does_its_work_off_the_serving_thread() {
-    let (disk, token) = (Scratch::new(), "0123456789abcdef0123456789abcdef");
+    let disk = Scratch::new();
+    let token = "0123456789abcdef0123456789abcdef";
     let file = disk.file("policy.yaml", &policy(&["name: a, burst: 9"]));
     let limiter = Builder::from_file(&file).unwrap().build().unwrap();
     let admin = &mut limiter
@@ -271,7 +275,8 @@ fn a_command_does_its_work_off_the_serving_thread() {
 // spec: ban-22
 #[tokio::test]
 async fn a_member_that_has_left_confirms_no_ban() {
-    let (disk, token) = (Scratch::new(), "0123456789abcdef0123456789abcdef");
+    let disk = Scratch::new();
+    let token = "0123456789abcdef0123456789abcdef";
     let builder = Limiter::builder(policy(&["name: a, burst: 9"]));
     let limiter = builder.state_file(disk.0.join("state")).build().unwrap();
     let admin = &mut limiter
@@ -286,8 +291,10 @@ async fn a_member_that_has_left_confirms_no_ban() {
 
 #[tokio::test]
 async fn the_admin_api_explains_resets_and_reloads() {
-    let (disk, token) = (Scratch::new(), "0123456789abcdef0123456789abcdef");
-    let (file, token_file) = (disk.0.join("policy.yaml"), disk.0.join("token"));
+    let disk = Scratch::new();
+    let token = "0123456789abcdef0123456789abcdef";
+    let file = disk.0.join("policy.yaml");
+    let token_file = disk.0.join("token");
     std::fs::write(&file, policy(&["name: a, burst: 2"])).unwrap();
     std::fs::write(&token_file, token).unwrap();
     let limiter = Builder::from_file(&file)

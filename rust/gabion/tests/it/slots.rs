@@ -138,7 +138,8 @@ async fn a_reload_keeps_slots_and_settles_reservations_under_the_moved_rule() {
 // spec: slt-8
 #[tokio::test]
 async fn a_reservation_is_charged_its_cost_or_else_its_estimate() {
-    let (limiter, key) = (alone(), [("tokens", "k")]);
+    let limiter = alone();
+    let key = [("tokens", "k")];
     drop(limiter.reserve(&key, 1_000).await);
     assert_eq!(limiter.check_n(&key, 500).remaining(), Some(8_500));
     assert!(limiter.reserve(&key, 10_001).await.never_fits());
@@ -201,8 +202,10 @@ async fn a_client_that_hops_between_members_is_never_denied() {
 // spec: bud-1, bud-2
 #[test]
 fn a_budget_beyond_32_bits_is_exact_to_the_hit() {
-    let (limiter, key) = (alone(), [("bytes", "k")]);
-    let (mut left, mut state) = (5_000_000_000_000u64, 1u64);
+    let limiter = alone();
+    let key = [("bytes", "k")];
+    let mut left = 5_000_000_000_000u64;
+    let mut state = 1u64;
     while left > 0 {
         state = state
             .wrapping_mul(6_364_136_223_846_793_005)

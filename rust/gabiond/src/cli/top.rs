@@ -387,7 +387,8 @@ mod tests {
 
     #[test]
     fn a_page_shows_rates_the_busiest_rule_first() {
-        let (before, now) = (state(0, (10, 0), 5), state(93_784_000, (30, 40), 9));
+        let before = state(0, (10, 0), 5);
+        let now = state(93_784_000, (30, 40), 9);
         let page = page(&before, &now, 2.0);
         assert!(
             page.contains("gabiond 1.2.3  ready  up 1d 2:03:04"),
@@ -409,7 +410,8 @@ mod tests {
 
     #[test]
     fn a_restarted_member_gives_a_page_and_a_renamed_field_an_error() {
-        let (before, now) = (state(9_000, (1_000, 5), 5), state(1_000, (6, 0), 0));
+        let before = state(9_000, (1_000, 5), 5);
+        let now = state(1_000, (6, 0), 0);
         assert!(page(&before, &now, 1.0).contains("6 allowed, 0 denied"));
         let mut json = json_of(0, (0, 0), 0);
         json["gossip"] = Value::Null;

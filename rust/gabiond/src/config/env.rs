@@ -55,7 +55,7 @@ impl Variables {
     }
 
     /// Sets a variable, unless the environment has it already.
-    pub fn set_default(&mut self, name: &str, value: &str) {
+    pub(crate) fn set_default(&mut self, name: &str, value: &str) {
         if !self.has(name) {
             self.all.push((name.to_owned(), value.to_owned()));
             self.all.sort();
@@ -64,7 +64,7 @@ impl Variables {
 
     /// The variables of this process. Invalid UTF-8 is converted lossily, and left to the setting's
     /// own validation.
-    pub fn of_process() -> Self {
+    pub(crate) fn of_process() -> Self {
         Self::new(std::env::vars_os().map(|(name, value)| {
             (
                 name.to_string_lossy().into_owned(),

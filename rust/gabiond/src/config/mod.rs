@@ -148,7 +148,7 @@ impl Config {
     ///
     /// # Errors
     /// As [`Config::load`].
-    pub fn without_file(variables: &Variables) -> Result<Self, ConfigError> {
+    pub(crate) fn without_file(variables: &Variables) -> Result<Self, ConfigError> {
         Self::parse("no configuration file", "", variables)
     }
 

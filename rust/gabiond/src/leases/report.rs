@@ -23,7 +23,7 @@ mod named;
 use std::collections::BTreeMap;
 
 use gabion::http_request::UNSERVED_STATUS_MIN;
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_pipeline::{Descriptor, Entry, Rules};
 use gabion_rule::in_flight::{Report, Transfer};
 use gabion_rule::price::{self, Amount, Kind};
@@ -181,7 +181,7 @@ fn make_most_frequent_common(
 #[cold]
 fn warn_of_too_many() {
     static THROTTLE: Throttle = Throttle::new();
-    if THROTTLE.pass(monotonic_ns()) {
+    if THROTTLE.pass(monotonic_now()) {
         tracing::error!(
             event = "cost_invalid",
             "more than {} rules of a domain or keys of a call differ in their costs, so some were \
@@ -194,7 +194,7 @@ fn warn_of_too_many() {
 #[cold]
 fn warn_of_unknown_domain() {
     static THROTTLE: Throttle = Throttle::new();
-    if THROTTLE.pass(monotonic_ns()) {
+    if THROTTLE.pass(monotonic_now()) {
         tracing::warn!(
             event = "cost_invalid",
             "a release names a domain without rules that hold anything, so its entries were not \

@@ -329,7 +329,8 @@ mod tests {
             input.extend(frame(0, 1, stream, field));
         }
         for size in (1..20).chain([input.len()]) {
-            let (mut mask, mut input) = (AuthorityMask::default(), input.clone());
+            let mut mask = AuthorityMask::default();
+            let mut input = input.clone();
             input.chunks_mut(size).for_each(|chunk| mask.apply(chunk));
             let (mut client, server) = tokio::io::duplex(1 << 16);
             client.write_all(&input).await.unwrap();

@@ -99,7 +99,7 @@ impl Failures {
     #[cold]
     pub(crate) fn record(&self, failure: Failure, peer: &str, detail: &dyn Display) {
         let Counter { count, warning } = &self.0[failure as usize];
-        if warning.pass(gabion_driver::monotonic_ns()) {
+        if warning.pass(gabion_driver::monotonic_now()) {
             let total = self.count(failure) + 1;
             tracing::warn!(event = failure.event(), peer, %detail, total, "{}", failure.advice());
         }

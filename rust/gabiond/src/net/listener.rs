@@ -115,7 +115,7 @@ fn in_use(why: &str) -> io::Error {
 
 /// Removes a Unix socket's file on drop, unless another file has replaced it.
 #[derive(Debug)]
-pub struct SocketFile {
+pub(crate) struct SocketFile {
     path: PathBuf,
     /// The file's device and inode.
     identity: (u64, u64),

@@ -44,7 +44,7 @@ use authority::AuthorityMask;
 pub(crate) use failures::{Failure, Failures};
 pub(crate) use idle::OpenCalls;
 use idle::ReadTimeout;
-pub use listener::SocketFile;
+pub(crate) use listener::SocketFile;
 use listener::{Listener, Socket};
 use resets::FrameScanner;
 
@@ -147,7 +147,7 @@ pub struct Gate {
     file: Option<SocketFile>,
     bounds: Bounds,
     /// One permit for each connection that may be open.
-    slots: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     full_warning: Throttle,
     tls: Option<Arc<Source>>,
     events: Arc<Events>,
@@ -165,7 +165,7 @@ impl Gate {
             listener,
             bound,
             file,
-            slots: Arc::new(Semaphore::new(bounds.connections)),
+            permits: Arc::new(Semaphore::new(bounds.connections)),
             full_warning: Throttle::default(),
             bounds,
             tls,
@@ -179,7 +179,7 @@ impl Gate {
     }
 
     /// Takes the guard of the Unix socket's file, so that the file can outlive this listener.
-    pub fn take_file(&mut self) -> Option<SocketFile> {
+    pub(crate) fn take_file(&mut self) -> Option<SocketFile> {
         self.file.take()
     }
 
@@ -194,8 +194,8 @@ impl Gate {
 
     /// Accepts a connection, first waiting until the port is below its connection limit.
     async fn next(&mut self) -> Visitor {
-        if self.slots.available_permits() == 0
-            && self.full_warning.pass(gabion_driver::monotonic_ns())
+        if self.permits.available_permits() == 0
+            && self.full_warning.pass(gabion_driver::monotonic_now())
         {
             tracing::warn!(
                 event = "connection_limit_reached",
@@ -205,9 +205,9 @@ impl Gate {
                  and JSON ports, raise server.max_connections"
             );
         }
-        let slot = loop {
-            match Arc::clone(&self.slots).acquire_owned().await {
-                Ok(slot) => break slot,
+        let permit = loop {
+            match Arc::clone(&self.permits).acquire_owned().await {
+                Ok(permit) => break permit,
                 Err(_closed) => std::future::pending().await, // never closed
             }
         };
@@ -215,7 +215,7 @@ impl Gate {
             match self.listener.accept().await {
                 Ok(socket) => {
                     count(&self.events.accepted);
-                    return self.visitor(socket, slot);
+                    return self.visitor(socket, permit);
                 }
                 Err(error) => {
                     count(&self.events.accept_errors);
@@ -231,7 +231,7 @@ impl Gate {
         }
     }
 
-    fn visitor(&self, socket: Socket, slot: OwnedSemaphorePermit) -> Visitor {
+    fn visitor(&self, socket: Socket, permit: OwnedSemaphorePermit) -> Visitor {
         let address = socket.peer();
         let transport = match &self.tls {
             None => Transport::Plain(socket),
@@ -250,7 +250,7 @@ impl Gate {
                 limit: self.bounds.stuck,
                 sleep: None,
             },
-            slot: Slot::taken(slot, &self.events),
+            permit: ConnectionPermit::taken(permit, &self.events),
         }
     }
 
@@ -295,7 +295,7 @@ enum Transport {
     Failed,
 }
 
-/// An accepted connection. Dropping it frees its slot under the connection limit.
+/// An accepted connection. Dropping it frees its permit under the connection limit.
 pub struct Visitor {
     transport: Transport,
     /// The client's address as text, for log lines.
@@ -305,16 +305,16 @@ pub struct Visitor {
     frames: Option<(AuthorityMask, FrameScanner)>,
     idle: ReadTimeout,
     write_timeout: WriteTimeout,
-    slot: Slot,
+    permit: ConnectionPermit,
 }
 
-/// A connection's slot under the limit, counted in `Events::open` while it is held.
-struct Slot {
+/// A connection's permit under the limit, counted in `Events::open` while it is held.
+struct ConnectionPermit {
     events: Arc<Events>,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Slot {
+impl ConnectionPermit {
     fn taken(permit: OwnedSemaphorePermit, events: &Arc<Events>) -> Self {
         count(&events.open);
         Self {
@@ -324,7 +324,7 @@ impl Slot {
     }
 }
 
-impl Drop for Slot {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.events.open.fetch_sub(1, Ordering::Relaxed);
     }
@@ -355,7 +355,7 @@ impl WriteTimeout {
 impl Visitor {
     /// The client's address, and the events of the port that it connected to.
     pub(crate) fn origin(&self) -> (String, Arc<Events>) {
-        (self.peer.clone(), Arc::clone(&self.slot.events))
+        (self.peer.clone(), Arc::clone(&self.permit.events))
     }
 
     /// The client's address; `None` on a Unix socket.
@@ -402,7 +402,7 @@ impl Visitor {
             let sent = &slice[..left.min(slice.len())];
             frames.scan(sent, |code| {
                 if let Some(failure) = resets::failure(code) {
-                    let failures = &self.slot.events.failures;
+                    let failures = &self.permit.events.failures;
                     failures.record(failure, &self.peer, &h2::Reason::from(code));
                 }
             });
@@ -417,7 +417,7 @@ impl Visitor {
         written: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         if self.write_timeout.has_expired(cx, written.is_pending()) {
-            count(&self.slot.events.stuck);
+            count(&self.permit.events.stuck);
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         written
@@ -443,7 +443,7 @@ impl Visitor {
                 Poll::Ready(Ok(()))
             }
             Err(error) => {
-                count(&self.slot.events.handshakes_failed);
+                count(&self.permit.events.handshakes_failed);
                 tracing::info!(
                     event = "tls_handshake_failed",
                     "a TLS handshake with {} failed: {error}",
@@ -458,7 +458,7 @@ impl Visitor {
     /// Fails once the read timeout expires, and is pending until then.
     fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.idle.has_expired(cx) {
-            count(&self.slot.events.silent);
+            count(&self.permit.events.silent);
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         Poll::Pending
@@ -576,14 +576,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_beyond_the_limit_waits_for_a_free_slot() {
+    async fn a_connection_beyond_the_limit_waits_for_a_free_permit() {
         let mut gate = gate(1, Duration::from_secs(60));
-        let (addr, view) = (gate.bound().tcp().unwrap(), gate.view());
+        let addr = gate.bound().tcp().unwrap();
+        let view = gate.view();
         let _first = TcpStream::connect(addr).await.unwrap();
         let inside = gate.next().await;
         let mut second = TcpStream::connect(addr).await.unwrap();
         second.write_all(b"x").await.unwrap();
-        assert_eq!((view.open(), view.most()), (1, 1), "the only slot is taken");
+        assert_eq!(
+            (view.open(), view.most()),
+            (1, 1),
+            "the only permit is taken"
+        );
         let waiting = tokio::spawn(async move { gate.next().await });
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished());

@@ -80,7 +80,8 @@ mod tests {
         let data = [vec![0, 1, 4, 0, 0, 0, 0, 0, 1], reset(2).repeat(20)].concat();
         let output = [empty_settings, reset(1), data, reset(7), reset(1)].concat();
         for size in 1..=output.len() {
-            let (mut scanner, mut codes) = (FrameScanner::default(), Vec::new());
+            let mut scanner = FrameScanner::default();
+            let mut codes = Vec::new();
             for chunk in output.chunks(size) {
                 scanner.scan(chunk, |code| codes.push(code));
             }

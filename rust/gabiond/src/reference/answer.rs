@@ -18,7 +18,7 @@ use gabion_observe::masking::{masked_value, random_literal};
 use gabion_observe::sampling::text::Formatter;
 use gabion_pipeline::{Finding, InOrder, ReferenceMode, ReferenceRule, Summary};
 use gabion_rule::reference::Entry;
-use gabion_rule::{DescriptorPattern, OverrideUnit, Rule, RuleIdx, RuleTable};
+use gabion_rule::{ClusterTime, DescriptorPattern, OverrideUnit, Rule, RuleIdx, RuleTable};
 use prost_types::Struct;
 use smallvec::SmallVec;
 
@@ -165,7 +165,7 @@ impl Reference {
         policy: Active<'_>,
         request: &RateLimitRequest,
         summary: &Summary<'_>,
-        now_ns: u64,
+        now: ClusterTime,
         formatter: &Formatter,
         response: &mut RateLimitResponse,
     ) {
@@ -188,7 +188,7 @@ impl Reference {
             let status = &mut response.statuses[outcome.descriptor];
             // A status that also involves a native rule is left unchanged.
             if group.len() == 1 {
-                limit.correct(status, policy, outcome, now_ns);
+                limit.correct(status, policy, outcome, now);
             }
             if limit.plan.is_none() {
                 continue;
@@ -268,7 +268,7 @@ impl Limit {
         status: &mut DescriptorStatus,
         policy: Active<'_>,
         outcome: &Outcome,
-        now_ns: u64,
+        now: ClusterTime,
     ) {
         let Some(plan) = &self.plan else {
             // The service reports 0 for a descriptor without a limit, and the maximum for an
@@ -309,7 +309,7 @@ impl Limit {
         }
         // The service always reports the time to the end of the current window.
         if plan.is_fixed_window() {
-            let seconds = plan.epoch_rest_ns(now_ns).div_ceil(1_000_000_000);
+            let seconds = plan.epoch_rest_ns(now).div_ceil(1_000_000_000);
             status.duration_until_reset.get_or_insert_default().seconds =
                 i64::try_from(seconds).unwrap_or(i64::MAX);
         }

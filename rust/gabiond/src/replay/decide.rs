@@ -10,14 +10,13 @@ use gabion_pipeline::bans::{Ban, BanState};
 use gabion_pipeline::prices::late_cost;
 use gabion_pipeline::stats::Said;
 use gabion_pipeline::{Batch, Check, Descriptor, Entry, Store};
-use gabion_rule::{Counted, Dropped, Key, Mode, Rate, Rule, RuleIdx};
+use gabion_rule::{ClusterTime, Counted, Dropped, Key, Mode, Rate, Rule, RuleIdx};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::limits::OPEN_LIMIT;
 use gabion_table::{Charge, RawMem, SubSpec};
 use smallvec::SmallVec;
 
 use super::clients::{Client, ClientId, Clients};
-use super::limits::SECOND_NS;
 use super::log::{Input, unpack};
 use super::policy::Policy;
 use super::report::{Report, RuleReport};
@@ -166,7 +165,7 @@ impl<'p> Decider<'p> {
     }
 
     /// Decides one logged request. Times must not decrease.
-    pub(super) fn decide(&mut self, now_ns: u64, record: &[u8]) -> Result<(), String> {
+    pub(super) fn decide(&mut self, now: ClusterTime, record: &[u8]) -> Result<(), String> {
         for (is_present, value) in self.is_present.iter_mut().zip(unpack(record)) {
             *is_present |= !value.is_empty();
         }
@@ -190,12 +189,12 @@ impl<'p> Decider<'p> {
                 }
             },
         );
-        let is_denied = self.charge(request, now_ns, true)?;
-        self.report.count(Time(now_ns / SECOND_NS), is_denied);
+        let is_denied = self.charge(request, now, true)?;
+        self.report.count(Time(now.as_secs()), is_denied);
         if has_status {
             select(policy, &mut self.batch, &all, &[], |_, _, _| {});
             // A denied request would have had no response to charge, but it is still demand.
-            self.charge(request, now_ns, !is_denied)?;
+            self.charge(request, now, !is_denied)?;
         }
         Ok(())
     }
@@ -206,25 +205,25 @@ impl<'p> Decider<'p> {
     fn charge(
         &mut self,
         request: &[Entry<'_>],
-        now_ns: u64,
+        now: ClusterTime,
         is_real: bool,
     ) -> Result<bool, String> {
         let policy = self.policy;
-        let now = Time(now_ns / SECOND_NS);
+        let second = Time(now.as_secs());
         self.batch
             .checks
             .retain(|check| !policy.written[usize::from(check.rule)].is_concurrency());
         // Both tables free their expired keys and grow as needed, so that no key is evicted.
-        self.table.prepare(self.batch.checks.len(), now_ns)?;
-        self.demand.prepare(self.batch.checks.len(), now_ns)?;
+        self.table.prepare(self.batch.checks.len(), now)?;
+        self.demand.prepare(self.batch.checks.len(), now)?;
         let counts = Counts {
             policy,
             counters: &self.table.counters,
         };
         let summary = if is_real {
-            self.batch.decide(&counts, now_ns, |_, _| {})
+            self.batch.decide(&counts, now, |_, _| {})
         } else {
-            self.batch.preview(&counts, now_ns)
+            self.batch.preview(&counts, now)
         };
         for finding in summary.findings() {
             let check = finding.check;
@@ -236,22 +235,22 @@ impl<'p> Decider<'p> {
             if check.mode.counts() && check.counted != Counted::Read {
                 let hits = u32::try_from(check.hits).unwrap_or(u32::MAX);
                 let mut charges = [Charge::new(check.index, check.key, hits, Mode::Enforce, 0)];
-                self.demand.counters.decide(&mut charges, now_ns);
+                self.demand.counters.decide(&mut charges, now);
                 client.peak = charges[0].verdict.reading.used;
                 client.limit = finding.limit();
             }
             // `Late` is the charge by status, in the second step. The first step has counted the
             // request already.
             if check.counted != Counted::Late {
-                rule.count(now, is_denied, self.report.interval_s);
+                rule.count(second, is_denied, self.report.interval_s);
                 rule.uncounted +=
                     u64::from(finding.charge.fail_open.is_some() && !check.reserves());
                 client.requests = 1;
             }
             if is_denied {
                 client.denied = 1;
-                client.first_denial = now;
-                client.last_denial = now;
+                client.first_denial = second;
+                client.last_denial = second;
             }
             client.bans = u64::from(is_real && check.ban == BanState::Began);
             self.clients.add(

@@ -9,7 +9,7 @@
 use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
-use gabion_rule::parse_duration_ns;
+use gabion_rule::{ClusterTime, parse_duration_ns};
 
 mod advice;
 mod balancers;
@@ -224,9 +224,9 @@ impl Replay {
         }
         let mut decider = Decider::new(&policy)?;
         let mut balancers = Balancers::new(&policy);
-        let input = logs.read(self.reorder, progress, |now_ns, record| {
+        let input = logs.read(self.reorder, progress, |now, record| {
             balancers.add(record);
-            decider.decide(now_ns, record)
+            decider.decide(now, record)
         })?;
         let mut report = decider.finish(input, self.top)?;
         // The warning names the key to bind. `--key` has a default, which means nothing with a
@@ -254,10 +254,10 @@ impl Replay {
         let mut arrivals = Arrivals::new(self.spare.unwrap_or(99.9))?;
         // The logs may be a pipe, so the records are kept for the replay after the search.
         let mut requests = Spool::new()?;
-        let input = logs.read(self.reorder, progress, |now_ns, record| {
+        let input = logs.read(self.reorder, progress, |now, record| {
             balancers.add(record);
-            arrivals.add(policy, now_ns, record)?;
-            requests.push([now_ns], record)
+            arrivals.add(policy, now, record)?;
+            requests.push([now.as_nanos()], record)
         })?;
         if input.skipped.lost_requests(input.requests()).is_some() {
             let notes = input.notes.join("\n  ");
@@ -276,12 +276,12 @@ impl Replay {
         let policy = rule.policy()?;
         let mut done = 0u64;
         let mut decider = Decider::new(&policy)?;
-        requests.read(|[now_ns], record| {
+        requests.read(|[nanos], record| {
             done += 1;
             if done % limits::BATCH_LINES as u64 == 0 {
                 progress.show(format_args!("replayed {done} requests"));
             }
-            decider.decide(now_ns, record)
+            decider.decide(ClusterTime::from_nanos(nanos), record)
         })?;
         let mut report = decider.finish(input, self.top)?;
         report.notes.extend(proxies);

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use gabion_admit::GcraPlan;
 use gabion_pipeline::Batch;
-use gabion_rule::Rate;
+use gabion_rule::{ClusterTime, Rate};
 use serde::Serialize;
 
 use super::advice::DryRun;
@@ -105,11 +105,11 @@ impl Arrivals {
     pub(super) fn add(
         &mut self,
         policy: &Policy,
-        now_ns: u64,
+        now: ClusterTime,
         record: &[u8],
     ) -> Result<(), String> {
         match key_of(policy, &mut self.batch, record) {
-            Some(key) => self.spools[partition(key)].push([now_ns, key.a, key.b], &[]),
+            Some(key) => self.spools[partition(key)].push([now.as_nanos(), key.a, key.b], &[]),
             None => Ok(()),
         }
     }
@@ -124,8 +124,8 @@ impl Arrivals {
         let mut clients_by_peak = BTreeMap::<u64, u64>::new();
         let mut buckets = HashMap::new();
         for spool in &mut self.spools {
-            spool.read(|[now_ns, a, b], _| {
-                let now = plan.ticks(now_ns);
+            spool.read(|[nanos, a, b], _| {
+                let now = plan.ticks(ClusterTime::from_nanos(nanos));
                 let bucket = buckets.entry((a, b)).or_insert(Bucket {
                     updated: now,
                     debt: 0,

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use gabion_admit::Plan;
-use gabion_rule::RuleIdx;
+use gabion_rule::{ClusterTime, RuleIdx};
 use gabion_table::limits::SCRUB_AGE_EPOCHS;
 use gabion_table::{SubSpec, carry};
 
@@ -22,7 +22,7 @@ pub(super) struct GrowingTable {
     bytes: usize,
     /// How many more rows are sure to fit.
     spare_rows: u64,
-    scrubbed_ns: u64,
+    scrubbed_at: ClusterTime,
     scrub_every_ns: u64,
 }
 
@@ -56,17 +56,17 @@ impl GrowingTable {
             specs,
             bytes,
             spare_rows: 0,
-            scrubbed_ns: 0,
+            scrubbed_at: ClusterTime::ZERO,
         })
     }
 
     /// Prepares for a decision with this many charges.
-    pub(super) fn prepare(&mut self, charges: usize, now_ns: u64) -> Result<(), String> {
+    pub(super) fn prepare(&mut self, charges: usize, now: ClusterTime) -> Result<(), String> {
         // A gap in the logs gets every scrub that is due, until no row is left.
-        while now_ns - self.scrubbed_ns > self.scrub_every_ns {
+        while now - self.scrubbed_at > self.scrub_every_ns {
             match self.live() {
-                0 => self.scrubbed_ns = now_ns,
-                _ => self.scrub(self.scrubbed_ns + self.scrub_every_ns),
+                0 => self.scrubbed_at = now,
+                _ => self.scrub(self.scrubbed_at + self.scrub_every_ns),
             }
         }
         let charges = charges as u64;
@@ -74,10 +74,10 @@ impl GrowingTable {
         // renewed table is at most a quarter full, which keeps renewals rare.
         if self.spare_rows < charges {
             if (self.live() + charges) * 2 > self.rows() {
-                self.renew(now_ns)?;
+                self.renew(now)?;
                 while (self.live() + charges) * 4 > self.rows() {
                     self.bytes *= 2;
-                    self.renew(now_ns)?;
+                    self.renew(now)?;
                 }
             }
             self.spare_rows = self.rows() / 2 - self.live();
@@ -103,10 +103,10 @@ impl GrowingTable {
     }
 
     /// Moves the unexpired rows and the bans to a fresh table of `self.bytes`.
-    fn renew(&mut self, now_ns: u64) -> Result<(), String> {
+    fn renew(&mut self, now: ClusterTime) -> Result<(), String> {
         let mut fresh = allocate(self.bytes, &self.specs)?;
         let specs = &self.specs[..];
-        carry(&self.counters, specs, &mut fresh, specs, now_ns);
+        carry(&self.counters, specs, &mut fresh, specs, now);
         if let Some(keys) = self.counters.denied_keys() {
             fresh.set_denied_keys(Arc::clone(keys));
         }
@@ -114,10 +114,10 @@ impl GrowingTable {
         Ok(())
     }
 
-    fn scrub(&mut self, now_ns: u64) {
+    fn scrub(&mut self, now: ClusterTime) {
         // One sweep over all rows. The callback gets counts to replicate, and a replay has no
         // peers.
-        self.counters.scrub(&mut 0, usize::MAX, now_ns, &mut drop);
-        self.scrubbed_ns = now_ns;
+        self.counters.scrub(&mut 0, usize::MAX, now, &mut drop);
+        self.scrubbed_at = now;
     }
 }

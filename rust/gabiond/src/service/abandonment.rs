@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_rule::RuleTable;
 use gabion_support::throttle::Throttle;
 
@@ -37,7 +37,7 @@ impl Drop for Abandonment {
         let Some(waited) = self.0.map(|since| since.elapsed()) else {
             return;
         };
-        if waited >= WAIT_MIN && THROTTLE.pass(monotonic_ns()) {
+        if waited >= WAIT_MIN && THROTTLE.pass(monotonic_now()) {
             tracing::warn!(
                 event = "queue_abandoned",
                 waited_ms = waited.as_millis(),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::{BoxFuture, FutureExt as _};
 use gabion::in_flight::LeaseId;
 use gabion::remote::{Delay, Outcome, Pending};
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_support::throttle::Throttle;
 
 use super::{Service, Timing};
@@ -192,7 +192,7 @@ impl Service {
 /// Envoy's default timeout would otherwise switch `delay` off unnoticed.
 fn warn_of_short_delay(delay: &Delay, patience: Duration) {
     static THROTTLE: Throttle = Throttle::new();
-    if THROTTLE.pass(monotonic_ns()) {
+    if THROTTLE.pass(monotonic_now()) {
         tracing::warn!(
             event = "delay_cut_short",
             rule = delay.rule,

@@ -8,8 +8,10 @@ use gabion_admin::{api as admin, preview as explain};
 use gabion_admit::headers::{Families, full_headers};
 use gabion_pipeline::bans::Ban;
 use gabion_pipeline::clients::{Client, counts_by_address};
-use gabion_pipeline::{Batch, Check, Descriptor, Entry, Rules, Store, Summary};
-use gabion_rule::{Context, FlagIdx, FlagStates, KeyHasher, RuleIdx, RuleTable, Scan, Share};
+use gabion_pipeline::{Batch, Check, Descriptor, Entry, Location, Rules, Store, Summary};
+use gabion_rule::{
+    ClusterTime, Context, FlagIdx, FlagStates, KeyHasher, RuleIdx, RuleTable, Scan, Share,
+};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;
 use gabion_table::{Mem, Table};
@@ -57,11 +59,11 @@ impl<M: Mem> Rules for Preview<'_, M> {
     fn flag(&self, flag: FlagIdx) -> Option<Share> {
         let at = self.view.catalog.flags.get(usize::from(flag))?;
         let zone = self.view.zones.get(at.zone)?.as_ref()?;
-        zone.control_state(at.index.into(), at.slot, at.name)
+        zone.control_state(at.index.into(), at.flag_index, at.name)
             .share()
     }
 
-    fn locate(&self, rule: RuleIdx) -> (u16, RuleIdx) {
+    fn locate(&self, rule: RuleIdx) -> Location {
         self.view.catalog.locate(rule)
     }
 }
@@ -124,7 +126,7 @@ pub(crate) fn explain<M: Mem>(
         },
         domain,
         hits,
-        now_ns: member.now_ns(),
+        now: member.now(),
     };
     // For each rule, how far the cluster may at present exceed its limit.
     let bound = |rule, _: &_| gabion_admin::status::bound(member, rule);
@@ -136,7 +138,7 @@ struct Request<'a, M: Mem> {
     zones: Preview<'a, M>,
     domain: &'a [u8],
     hits: u32,
-    now_ns: u64,
+    now: ClusterTime,
 }
 
 impl<M: Mem> Previewed for Request<'_, M> {
@@ -186,7 +188,7 @@ impl<M: Mem> Previewed for Request<'_, M> {
     }
 
     fn preview<'b>(&self, batch: &'b mut Batch) -> Summary<'b> {
-        batch.preview(&self.zones, self.now_ns)
+        batch.preview(&self.zones, self.now)
     }
 
     /// The verdict, and the rate-limit headers of every family, since no location selects some.
@@ -197,7 +199,8 @@ impl<M: Mem> Previewed for Request<'_, M> {
             let Ok(()) = full_headers(
                 Families::ALL,
                 text,
-                (&finding.shown(), finding.limit()),
+                &finding.shown(),
+                finding.limit(),
                 &mut |name, value| {
                     headers.push((name.as_bytes().to_vec(), value.to_vec()));
                     Ok::<_, Infallible>(())

@@ -17,7 +17,7 @@ use gabion_observe::events::Events;
 use gabion_observe::sampling::Samples;
 use gabion_pipeline::stats::Cause;
 use gabion_rule::policy::FlagSpec;
-use gabion_rule::{KeyHasher, RuleTable, Share};
+use gabion_rule::{ClusterTime, KeyHasher, Monotonic, RuleTable, Share};
 use gabion_table::Mem;
 use serde_json::{Value, json};
 
@@ -54,8 +54,8 @@ pub(crate) struct View<'v, M: Mem> {
     pub built_for: &'v str,
     /// Process id of the responding worker.
     pub pid: u32,
-    /// Monotonic time of this host, ns.
-    pub now_mono_ns: u64,
+    /// When the view was taken.
+    pub now_mono: Monotonic,
 }
 
 impl<M: Mem> View<'_, M> {
@@ -131,7 +131,7 @@ impl<M: Mem> View<'_, M> {
         // Every rule with this flag stores the same setting, so one rule's copy is read.
         let place = self.catalog.flags.get(at)?;
         let zone = self.zones.get(place.zone)?.as_ref()?;
-        zone.control_state(usize::from(place.index), place.slot, place.name)
+        zone.control_state(usize::from(place.index), place.flag_index, place.name)
             .share()
     }
 
@@ -194,8 +194,8 @@ impl<M: Mem> View<'_, M> {
         let mut state = posted.unwrap_or_else(|why| json!({ "state": why }));
         let (pid, takeovers) = lead.map(|zone| zone.leader()).unwrap_or_default();
         // A monotonic time means nothing to the reader, so the status's age replaces it.
-        if let Some(taken_ns) = state["taken_mono_ns"].as_u64() {
-            state["age_ms"] = (self.now_mono_ns.saturating_sub(taken_ns) / 1_000_000).into();
+        if let Some(taken_at) = state["taken_mono_ns"].as_u64().map(Monotonic::from_nanos) {
+            state["age_ms"] = (self.now_mono.nanos_since(taken_at) / 1_000_000).into();
         }
         if let Value::Object(state) = &mut state {
             state.remove("taken_mono_ns");
@@ -350,9 +350,13 @@ impl<M: Mem> Instance for Member<'_, M> {
     }
 
     // Cluster time, which the counters use.
-    fn now_ns(&self) -> u64 {
-        let offset_ns = self.view.lead().map_or(0, Zone::offset_ns);
-        self.view.now_mono_ns.saturating_add_signed(offset_ns)
+    fn now(&self) -> ClusterTime {
+        let mono = self.view.now_mono;
+        match self.view.lead() {
+            Some(zone) => zone.cluster_time(mono),
+            // Without a zone there is no offset, and no counter to read at this time.
+            None => ClusterTime::from_nanos(mono.as_nanos()),
+        }
     }
 
     fn gossip_json(&self, _: &GossipStatus) -> Value {

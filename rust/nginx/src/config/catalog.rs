@@ -10,6 +10,7 @@ use gabion::specs::TableSpecs;
 use gabion_admit::headers::RuleText;
 use gabion_node::LimiterSpec;
 use gabion_observe::masking::masked_rule;
+use gabion_pipeline::Location;
 use gabion_rule::policy::declared;
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{
@@ -111,7 +112,7 @@ pub struct FlagPlace {
     /// Index of the rule in the zone's table.
     pub index: u16,
     /// Which of the rule's flags it is: 0 for the rule's own, and 1 for that of its `charge`.
-    pub slot: usize,
+    pub flag_index: usize,
     /// The hash of the flag's name. The zone stores it beside the setting, to tell which flag that
     /// setting belongs to.
     pub name: Option<u64>,
@@ -124,8 +125,8 @@ pub struct Catalog {
     pub table: Arc<RuleTable>,
     /// Where each flag's setting is stored, in the order of the table's flags.
     pub flags: Vec<FlagPlace>,
-    /// The template of each request attribute, such as `path`, by the attribute's number (its
-    /// *slot*). Empty when no server or location uses attributes.
+    /// The template of each request attribute, such as `path`, by the attribute's index. Empty when
+    /// no server or location uses attributes.
     pub sources: Vec<SourceText>,
     /// In the order of the configuration.
     pub rules: Vec<Bound>,
@@ -173,13 +174,13 @@ impl Catalog {
     fn locate_flags(&mut self) {
         let mut places = BTreeMap::new();
         for bound in &self.rules {
-            for (slot, switch) in switches(&bound.rule).into_iter().enumerate() {
+            for (flag_index, switch) in switches(&bound.rule).into_iter().enumerate() {
                 let Some(switch) = switch else { continue };
                 places.entry(&switch.flag.name).or_insert(FlagPlace {
                     zone: bound.zone,
                     index: bound.index,
-                    slot,
-                    name: bound.control_ids.flags[slot],
+                    flag_index,
+                    name: bound.control_ids.flags[flag_index],
                 });
             }
         }
@@ -252,9 +253,12 @@ impl Catalog {
 
     /// A rule's zone, and its index in that zone's table.
     #[inline]
-    pub(crate) fn locate(&self, rule: u16) -> (u16, u16) {
+    pub(crate) fn locate(&self, rule: u16) -> Location {
         let bound = &self.rules[usize::from(rule)];
-        (u16::try_from(bound.zone).unwrap_or(u16::MAX), bound.index)
+        Location {
+            zone: u16::try_from(bound.zone).unwrap_or(u16::MAX),
+            index: bound.index,
+        }
     }
 
     /// Whether a rule depends only on its bindings and does not affect other rules.
@@ -273,7 +277,7 @@ impl Catalog {
     ///
     /// # Errors
     /// It selects none. The error lists the valid domains.
-    pub fn check_domain(&self, name: &str) -> Result<(), ConfError> {
+    pub(crate) fn check_domain(&self, name: &str) -> Result<(), ConfError> {
         if !self.table.request_rules(name.as_bytes()).is_empty() {
             return Ok(());
         }

@@ -299,7 +299,7 @@ impl Settings {
 
     /// Whether one worker must run the driver, the library's background thread: for gossip, the
     /// state file or exact rules.
-    pub fn needs_driver(&self) -> bool {
+    pub(crate) fn needs_driver(&self) -> bool {
         self.gossip_bind().is_some() || self.state_file().is_some() || self.exact.is_asking()
     }
 
@@ -310,7 +310,7 @@ impl Settings {
     }
 
     /// Whether one of the notices is logged as a warning.
-    pub fn is_warning(&self, notice: &str) -> bool {
+    pub(crate) fn is_warning(&self, notice: &str) -> bool {
         self.warnings.contains(notice)
     }
 
@@ -321,7 +321,7 @@ impl Settings {
 }
 
 /// The key hasher shared with the cluster; `None` without gossip or a configured secret.
-pub fn shared_hasher(settings: &Settings) -> Option<KeyHasher> {
+pub(crate) fn shared_hasher(settings: &Settings) -> Option<KeyHasher> {
     let gossip = &settings.member.gossip;
     if !settings.has_key_secret() && gossip.bind.is_none() {
         return None;

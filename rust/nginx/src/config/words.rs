@@ -19,7 +19,7 @@ use template::{Template, is_in_name};
 
 const DIRECTIVE: &str = "gabion_limit_rule";
 /// Default domain of rules declared with `gabion_limit_rule`.
-pub const DOMAIN_DEFAULT: &str = "nginx";
+pub(crate) const DOMAIN_DEFAULT: &str = "nginx";
 
 /// Where a descriptor's value comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ const FILE_RULE_SETTINGS: [&str; 5] = ["fallback", "zone", "domain", "if_flag", 
 ///
 /// # Errors
 /// The first invalid word.
-pub fn rule_words(args: &[&str], place: Place) -> Result<RuleWords, ConfError> {
+pub(crate) fn rule_words(args: &[&str], place: Place) -> Result<RuleWords, ConfError> {
     let Some((name, rest)) = args.split_first() else {
         let why = "a name and what to count by are missing; write \
                    gabion_limit_rule NAME $binary_remote_addr rate=10r/s";
@@ -209,7 +209,7 @@ fn binding(word: &str) -> Result<Option<Binding>, ConfError> {
 
 /// The names of the variables in a template, in lower case as nginx stores them. Regular expression
 /// captures (`$1`) are left out.
-pub fn variables(template: &str) -> Vec<String> {
+pub(crate) fn variables(template: &str) -> Vec<String> {
     Template::new(template)
         .variables
         .iter()

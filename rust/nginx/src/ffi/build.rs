@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_observe::events::receiver_problem;
 use gabion_rule::blocked_proxies;
 
@@ -111,7 +111,7 @@ pub(super) fn finish(cf: &mut Conf<'_>) -> Result<(), ConfError> {
     for level in &draft.levels {
         // SAFETY: the level is in the configuration's pool, and nginx has finished merging.
         let level = unsafe { &mut **level };
-        resolve::finish(level, (&draft, &plan))?;
+        resolve::finish(level, &draft, &plan)?;
         if has_waiters {
             order::note_enforced(level, table, &mut enforced);
         }
@@ -307,7 +307,7 @@ impl Draft {
             let hasher = shared_hasher(settings);
             log::listening(|| {
                 old.retention
-                    .carry_over(&old.catalog, catalog, hasher.as_ref(), monotonic_ns())
+                    .carry_over(&old.catalog, catalog, hasher.as_ref(), monotonic_now())
             })
         });
         if catalog.rules.is_empty() && settings.gossip_bind().is_some() {

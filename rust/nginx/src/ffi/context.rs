@@ -5,10 +5,11 @@ use std::cell::Cell;
 use std::net::IpAddr;
 
 use gabion_pipeline::{Batch, lifecycle};
+use gabion_rule::{ClusterTime, Monotonic};
 use gabion_table::in_flight::Slots;
 
 use super::conf::{Compiled, LocConf, Ready};
-use super::request::{Request, monotonic_ns, worker};
+use super::request::{Request, monotonic_now, worker};
 use super::subject::Subject;
 use crate::config::catalog::Bound;
 use crate::reload::newer_limits::Source;
@@ -48,16 +49,16 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
                 tenants.find_map(|(cap, text)| (*cap == rule).then_some(text))?
             }
             // Rules must see the client's method, even if `error_page` has changed it to GET.
-            Variable::Attribute(slot) => {
-                return self.r.evaluate_as_sent(self.ready.sources.get(slot)?);
+            Variable::Attribute(index) => {
+                return self.r.evaluate_as_sent(self.ready.sources.get(index)?);
             }
             Variable::Status => self.ready.status.as_ref()?,
         };
         self.r.evaluate(text)
     }
 
-    fn monotonic_ns(&self) -> u64 {
-        monotonic_ns()
+    fn monotonic_now(&self) -> Monotonic {
+        monotonic_now()
     }
 
     #[inline(always)]
@@ -110,9 +111,9 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
         stage: Stage,
         batch: &mut Batch,
         host: &impl lifecycle::Host,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> bool {
-        self.begin_flight(stage, batch, host, now_ns)
+        self.begin_flight(stage, batch, host, now)
     }
 
     /// Keeps the request's time in a queue, for `$gabion_queue_time` and `$gabion_status`.

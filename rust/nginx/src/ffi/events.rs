@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gabion::runtime::{changes, reload_losses};
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_observe::billing::{Sweeper, is_billed};
 use gabion_observe::events::{Event, Events, MEMORY_BYTES, Reader};
 use gabion_observe::history::{HISTORY_BYTES, History};
@@ -36,8 +36,9 @@ struct Relay {
 }
 
 thread_local! {
-    /// The monotonic time at which the active configuration was activated; 0 if there is none.
-    static ACTIVATED_NS: Cell<u64> = const { Cell::new(0) };
+    /// The number of the active configuration, or 0 if there is none. The monotonic time of its
+    /// activation serves as that number.
+    static CONFIGURATION: Cell<u64> = const { Cell::new(0) };
     static RELAY: RefCell<Option<Relay>> = const { RefCell::new(None) };
     /// Whether this process runs the threads for events, as a worker or a single process does.
     static IS_STARTED: Cell<bool> = const { Cell::new(false) };
@@ -75,7 +76,7 @@ fn open(rules: &RuleTable) -> io::Result<()> {
 /// Called when `ready` has become the active configuration. `None` means that it lacks the module.
 pub(super) fn activated(old: Option<&Ready>, ready: Option<&Ready>) {
     let Some(ready) = ready else {
-        ACTIVATED_NS.set(0);
+        CONFIGURATION.set(0);
         // In a single process, the zones (counter tables) are about to be unmapped, so remove the
         // three callbacks that read them.
         if let Some(events) = events::get() {
@@ -90,8 +91,8 @@ pub(super) fn activated(old: Option<&Ready>, ready: Option<&Ready>) {
         let text = format!("events will be lost: {error}");
         log::say(log::ERROR, &text, "events_unavailable");
     }
-    let is_reload = ACTIVATED_NS.replace(monotonic_ns()) != 0;
-    timeline::switch(ACTIVATED_NS.get(), old, ready);
+    let is_reload = CONFIGURATION.replace(monotonic_now().as_nanos()) != 0;
+    timeline::switch(CONFIGURATION.get(), old, ready);
     if is_reload {
         let count = rules.rules().len();
         let changes = old.map(|old| changes(&old.catalog.table, rules));
@@ -111,7 +112,7 @@ pub(super) fn activated(old: Option<&Ready>, ready: Option<&Ready>) {
 
 /// nginx has dropped a configuration without activating it.
 pub(super) fn refused() {
-    if ACTIVATED_NS.get() != 0 {
+    if CONFIGURATION.get() != 0 {
         let message = "the new configuration was refused; the active one stays";
         announce(Event::reload_refused(message));
     }
@@ -140,7 +141,7 @@ pub(super) fn start(ready: &Ready) {
     };
     IS_STARTED.set(true);
     log::listen_to_library();
-    events.note_worker(worker(), ACTIVATED_NS.get());
+    events.note_worker(worker(), CONFIGURATION.get());
     let relayed = RELAY.with_borrow(|relay| relay.as_ref()?.receiver.try_clone().ok());
     events.look_again(counter_reader(ready), ready.settings.tunables.heartbeat_ns);
     // A *sweep* checks customers' names against the counters, which a `sink` gives access to.
@@ -154,7 +155,7 @@ pub(super) fn start(ready: &Ready) {
     }
     without_signals(|| {
         events.configure(&ready.catalog.table);
-        timeline::start(ACTIVATED_NS.get(), ready);
+        timeline::start(CONFIGURATION.get(), ready);
         if let Some(socket) = relayed {
             events.relay_from(socket);
         }
@@ -168,9 +169,8 @@ fn counter_reader(ready: &Ready) -> Option<Reader> {
     let sink = upkeep::sink(ready)?;
     let zone = Arc::clone(ready.first_zone()?);
     Some(Box::new(move |look| {
-        // The zone has the offset from this host's monotonic clock to the cluster's time.
-        let now_ns = monotonic_ns().saturating_add_signed(zone.offset_ns());
-        look.at(&sink.catalog.table, &sink, now_ns);
+        let now = zone.cluster_time(monotonic_now());
+        look.at(&sink.catalog.table, &sink, now);
     }))
 }
 
@@ -183,7 +183,7 @@ pub(super) fn finish() {
     if Process::now().is_terminating {
         events.flush(FLUSH_WHEN_TERMINATING);
     } else {
-        events.retire(ACTIVATED_NS.get());
+        events.retire(CONFIGURATION.get());
     }
     events.close();
 }

@@ -19,8 +19,8 @@ use gabion_admit::exact::{Claim, Ending, Lapse, Ruling};
 use gabion_pipeline::exact::Waited;
 use gabion_pipeline::lifecycle::{Decided, Ended, Estimate, Host, Lifecycle, Terms};
 use gabion_pipeline::{Batch, Check};
-use gabion_rule::Counted;
 use gabion_rule::cost;
+use gabion_rule::{ClusterTime, Counted};
 use gabion_table::in_flight::{Slot, Slots};
 use ngx::ffi::ngx_event_t;
 
@@ -29,7 +29,7 @@ use super::event::Event;
 use super::handle::Owned;
 use super::leader::with_leader;
 use super::log::{self, LineThrottle};
-use super::request::monotonic_ns;
+use super::request::monotonic_now;
 use super::subject::Subject;
 use super::unsettled::Link;
 use super::{caught, upkeep};
@@ -242,7 +242,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         stage: Stage,
         batch: &mut Batch,
         host: &impl Host,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> bool {
         let terms = Terms {
             // A request that resumes runs its earlier stages again first. Those must not park it.
@@ -262,7 +262,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
                 Waited::of(leader.tickets.rulings(ticket))
             }));
         }
-        let claims = ticketed.life.begin(batch, host, terms, now_ns);
+        let claims = ticketed.life.begin(batch, host, terms, now);
         let mut previous = None;
         // If the life cycle has started over, as after a recall, the grants of its earlier ticket
         // must be returned.
@@ -288,7 +288,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             ticketed
                 .life
                 .resume(iter::repeat(Ruling::Local(Lapse::Overloaded)));
-            let _ = ticketed.life.begin(batch, host, terms, now_ns);
+            let _ = ticketed.life.begin(batch, host, terms, now);
         }
         if let Some(queued) = ticketed.life.queued() {
             self.note_queued(queued);
@@ -313,9 +313,9 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             return None;
         }
         let timeout = self.ready.settings.exact.timeout;
-        let mono_ns = monotonic_ns();
+        let mono = monotonic_now();
         // This is set only if the request joins a queue, rather than just asks an owner.
-        let queueing = ticketed.life.queueing(mono_ns);
+        let queueing = ticketed.life.queueing(mono);
         if queueing.is_some() {
             // This request may have a newer limit than those that already wait, and must not
             // overtake them. So they first select their rules again if anything has changed.
@@ -327,7 +327,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         // longest. spec: exa-9
         let backstop_ns = timeout.backstop_ns(&claims, u64::MAX);
         let (first_ns, watched_ns) = match &queueing {
-            Some(queueing) => (timeout.min_ns, queueing.time_left_ns(mono_ns) + backstop_ns),
+            Some(queueing) => (timeout.min_ns, queueing.time_left_ns(mono) + backstop_ns),
             None => (backstop_ns, 0),
         };
         let wait = self.r.pool().keep_with(|| {
@@ -401,8 +401,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
     /// Reads now the inputs of costs that an internal redirect would change. nginx caches some of
     /// them once they are evaluated, and the others are returned as copies.
     ///
-    /// A `slot` here is the number of an attribute, which is a named value that a rule's price
-    /// reads. `of_uri` has the attributes that read the URI, and `assigned` those that read a
+    /// `of_uri` has the attributes that read the URI, and `assigned` has the attributes that read a
     /// variable of `set`.
     fn copy_inputs(&self, batch: &Batch) -> Copies {
         let mut copies = Copies::default();
@@ -412,8 +411,8 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
                 continue;
             };
             // These are maps of the URI. nginx keeps a map's first result, so reading it is enough.
-            for &slot in &inputs.cached {
-                self.value(Variable::Attribute(slot));
+            for &index in &inputs.cached {
+                self.value(Variable::Attribute(index));
             }
             copies.of_uri.extend(inputs.copied.iter().filter_map(copy));
             copies

@@ -72,11 +72,11 @@ impl<'r> Request<'r> {
     #[inline(always)]
     pub(super) fn add_limit_headers(self, sent: &Sent<'_>) -> Result<(), ()> {
         let mut room = self.pool().reserve::<u8>(USUAL_VALUE_BYTES).ok_or(())?;
-        let shown = (&sent.shown, sent.limit);
         full_headers(
             sent.families,
             sent.rule,
-            shown,
+            &sent.shown,
+            sent.limit,
             &mut |name, value| match room.split_off_mut(..value.len()) {
                 Some(part) => self.push_header(name, part.write_copy_of_slice(value)),
                 None => {
@@ -180,7 +180,8 @@ impl<'r> Request<'r> {
             full_headers(
                 sent.families,
                 sent.rule,
-                (&sent.shown, sent.limit),
+                &sent.shown,
+                sent.limit,
                 &mut |name, value| self.restore_header(name, value),
             )
             .ok()?;

@@ -8,13 +8,14 @@ use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::net::UnixStream;
 
+use gabion_rule::Monotonic;
 use ngx::ffi::ngx_event_t;
 use socket2::{Domain, SockRef, Socket, Type};
 
 use super::caught;
 use super::cycle::Cycle;
 use super::event::{Connection, Direction, Event};
-use super::request::monotonic_ns;
+use super::request::monotonic_now;
 use crate::leader::exact::listener;
 use crate::leader::exact::tickets::Tickets;
 use crate::limits::{EXACT_READ_BYTES, EXACT_RETRY_MS};
@@ -22,7 +23,7 @@ use crate::limits::{EXACT_READ_BYTES, EXACT_RETRY_MS};
 thread_local! {
     static CONNECTION: Connection = new_connection();
     static LEADER: RefCell<Leader> = const {
-        RefCell::new(Leader { tickets: Tickets::new(), socket: None, heard_ns: 0 })
+        RefCell::new(Leader { tickets: Tickets::new(), socket: None, heard_at: Monotonic::ZERO })
     };
 }
 
@@ -34,7 +35,7 @@ pub(super) struct Leader {
     /// `None` before the first request, and between a failure and the next attempt.
     socket: Option<UnixStream>,
     /// When the socket was opened, or last had input.
-    heard_ns: u64,
+    heard_at: Monotonic,
 }
 
 /// Runs `body`. What it queues is sent once nginx has handled the current events.
@@ -130,7 +131,7 @@ impl Leader {
     /// Disconnects from a leader that has sent nothing for this long, since another worker may have
     /// the lease now.
     pub(super) fn leave_if_silent(&mut self, silence_ns: u64) {
-        if monotonic_ns() - self.heard_ns >= silence_ns && self.socket.is_some() {
+        if monotonic_now() - self.heard_at >= silence_ns && self.socket.is_some() {
             self.disconnect();
         }
     }
@@ -144,7 +145,7 @@ impl Leader {
             None => {
                 // The leader may be a new one, so the open requests are sent again.
                 self.tickets.restart();
-                self.heard_ns = monotonic_ns();
+                self.heard_at = monotonic_now();
                 self.socket.insert(connect()?)
             }
         };
@@ -152,7 +153,7 @@ impl Leader {
             let mut buffer = [0; EXACT_READ_BYTES];
             while let Some(read) = unless_blocked(socket.read(&mut buffer))? {
                 self.tickets.receive(&buffer[..read], wake);
-                self.heard_ns = monotonic_ns();
+                self.heard_at = monotonic_now();
             }
         }
         let output = &mut self.tickets.output;

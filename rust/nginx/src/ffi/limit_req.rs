@@ -176,7 +176,7 @@ impl<'r> Context<'r> {
         }
         // The cause is the bucket that rejects or delays the request, with its excess.
         match limited.cause {
-            Some(cause) => self.enforce(answer, cause, limited.delay, dry_run),
+            Some((bucket, excess)) => self.enforce(answer, bucket, excess, limited.delay, dry_run),
             None => code::DECLINED,
         }
     }
@@ -202,7 +202,8 @@ impl<'r> Context<'r> {
     fn enforce(
         &self,
         answer: &Answer,
-        (Bucket { zone, .. }, excess): (&Bucket, u64),
+        bucket: &Bucket,
+        excess: u64,
         delay: Option<Delay>,
         dry_run: bool,
     ) -> ngx_int_t {
@@ -212,6 +213,7 @@ impl<'r> Context<'r> {
             (severity, Some(_)) => (log::milder(severity), "delaying request", ","),
         };
         let mode = if dry_run { ", dry run" } else { "" };
+        let zone = &bucket.zone;
         let whole = excess / 1_000;
         let milli = excess % 1_000;
         self.write(

@@ -11,12 +11,12 @@
 use std::cell::Cell;
 
 use gabion_rule::attributes::Attributes;
-use gabion_rule::flag_name;
 use gabion_rule::lists::{followed, revision};
+use gabion_rule::{Monotonic, flag_name};
 use gabion_table::denied::DeniedKeys;
 
 use super::lookups;
-use super::request::monotonic_ns;
+use super::request::monotonic_now;
 
 /// The longest wait for a list. A worker may never get the announced revision, as when its policy
 /// refuses that list.
@@ -30,7 +30,7 @@ struct Seen {
     /// The revision that any worker has announced last.
     announced: u64,
     /// When this worker stops trying to get the announced revision.
-    until_ns: u64,
+    deadline: Monotonic,
 }
 
 thread_local! {
@@ -63,16 +63,16 @@ pub(super) fn catch_up(attributes: &Attributes, totals: &DeniedKeys, patience_ns
     }
     let announced = totals.total(name);
     // Each newly announced revision starts a new wait, and the same one never extends it.
-    let until_ns = match before {
-        Some(seen) if seen.announced == announced => seen.until_ns,
-        _ => monotonic_ns() + patience_ns.min(PATIENCE_MAX_NS),
+    let deadline = match before {
+        Some(seen) if seen.announced == announced => seen.deadline,
+        _ => monotonic_now() + patience_ns.min(PATIENCE_MAX_NS),
     };
     SEEN.set(Some(Seen {
         own,
         announced,
-        until_ns,
+        deadline,
     }));
-    let is_behind = own != announced && monotonic_ns() < until_ns;
+    let is_behind = own != announced && monotonic_now() < deadline;
     if is_behind {
         lookups::take_copies();
     }

@@ -9,8 +9,9 @@ use std::fmt::{Arguments, Write as _};
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
 
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_observe::events;
+use gabion_rule::Monotonic;
 use gabion_support::throttle::Throttle;
 use ngx::ffi::{
     NGX_LOG_DEBUG, NGX_LOG_EMERG, NGX_LOG_ERR, NGX_LOG_INFO, NGX_LOG_NOTICE, NGX_LOG_WARN,
@@ -118,7 +119,7 @@ impl LineThrottle {
     /// If a line may be written, the number that were suppressed since the last one.
     pub(super) fn pass(&self) -> Option<u64> {
         // Relaxed: the number publishes no other memory.
-        if !self.throttle.pass(monotonic_ns()) {
+        if !self.throttle.pass(monotonic_now()) {
             self.suppressed.fetch_add(1, Ordering::Relaxed);
             return None;
         }
@@ -210,13 +211,13 @@ unsafe extern "C" fn write_redated(
 /// Writes the library's `tracing` events to nginx's log.
 struct LogSubscriber {
     /// When it was created. A warning of clock skew is routine only soon after a start.
-    started_ns: u64,
+    started_at: Monotonic,
 }
 
 impl LogSubscriber {
     fn new() -> Self {
         LogSubscriber {
-            started_ns: monotonic_ns(),
+            started_at: monotonic_now(),
         }
     }
 }
@@ -277,7 +278,7 @@ impl tracing::Subscriber for LogSubscriber {
         let mut parts = Parts::default();
         event.record(&mut parts);
         let name = parts.event.as_deref().unwrap_or("library");
-        let uptime_ns = monotonic_ns().saturating_sub(self.started_ns);
+        let uptime_ns = monotonic_now().nanos_since(self.started_at);
         // nginx shows only errors by default, so a warning is raised to an error, unless it is
         // routine, meaning that a healthy cluster has it too.
         let level = match *event.metadata().level() {

@@ -12,8 +12,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion::specs::counter_name;
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_pipeline::stats::RuleCounts;
+use gabion_rule::ClusterTime;
 use gabion_table::{Fingerprints, RawMem, SubSpec, Table, carry, carry_changes};
 
 use super::conf::{Ready, SharedZone};
@@ -86,14 +87,13 @@ fn fill_zones<'c>(old: Option<&'c Ready>, new: &'c Ready) -> Vec<ZoneCopy<'c>> {
         }
         // `pace: strict` must know since when the counts are complete. This comes after the copy,
         // because it does nothing to a table that has inherited such a time.
-        zone.table.mark_started(now_ns(zone));
+        zone.table.mark_started(cluster_now(zone));
     }
     copies
 }
 
-/// Tables use the cluster's time, which is monotonic time plus the zone's offset.
-fn now_ns(zone: &SharedZone) -> u64 {
-    monotonic_ns().saturating_add_signed(zone.offset_ns())
+fn cluster_now(zone: &SharedZone) -> ClusterTime {
+    zone.cluster_time(monotonic_now())
 }
 
 /// A new zone that is being filled.
@@ -126,7 +126,7 @@ impl<'c> ZoneCopy<'c> {
             &plan.subs,
             &mut self.table,
             &self.plan.subs,
-            now_ns(self.zone),
+            cluster_now(self.zone),
         );
         self.rows += carried.rows;
         self.lost += carried.left_rows;
@@ -142,7 +142,7 @@ impl<'c> ZoneCopy<'c> {
                 &mut self.table,
                 &self.plan.subs,
                 &source.before,
-                now_ns(self.zone),
+                cluster_now(self.zone),
             );
             self.lost += carried.left_rows;
         }

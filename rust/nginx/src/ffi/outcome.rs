@@ -17,7 +17,7 @@ use super::flight::Flight;
 use super::phase::guarded;
 use super::request::Request;
 use super::subject::Subject;
-use crate::request::evaluate::{RequestContext as _, State, Variable};
+use crate::request::evaluate::{RequestContext as _, State, Upstreams, Variable};
 use crate::request::reported::{Answer, Reception, Upstream};
 
 /// A status as the three digits that rules match.
@@ -93,10 +93,13 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             // first applied in the page's location pay for it.
             let is_unserved = has_no_upstream || (has_only_page && !flight.is_of_error_page);
             self.close_answers(flight);
-            let earlier = (&*flight.reported.borrow(), self.r.upstream());
+            let upstreams = Upstreams {
+                earlier: &flight.reported.borrow(),
+                current: self.r.upstream(),
+            };
             flight.step(|life| {
-                evaluator.respond(life, status, earlier);
-                evaluator.finish(life, is_unserved, earlier);
+                evaluator.respond(life, status, upstreams);
+                evaluator.finish(life, is_unserved, upstreams);
             });
         }
     }
@@ -131,13 +134,16 @@ impl Context<'_> {
             // An upstream that the request had before this flight began is not the flight's to pay.
             let is_served = flight.reported.borrow().is_own(upstream) && self.has_sent_upstream();
             self.close_answers(flight);
-            let earlier = (&*flight.reported.borrow(), upstream);
+            let upstreams = Upstreams {
+                earlier: &flight.reported.borrow(),
+                current: upstream,
+            };
             flight.step(|life| {
                 if let Some(status) = status {
-                    evaluator.respond(life, text(status).as_bytes(), earlier);
+                    evaluator.respond(life, text(status).as_bytes(), upstreams);
                 }
                 if is_served {
-                    evaluator.finish(life, false, earlier);
+                    evaluator.finish(life, false, upstreams);
                 }
             });
         }
@@ -192,7 +198,11 @@ pub(super) fn on_content(r: Request<'_>) {
         return;
     }
     if_admitted(r, |context| {
-        let read = |slot| context.value(Variable::Attribute(slot)).unwrap_or_default();
+        let read = |index| {
+            context
+                .value(Variable::Attribute(index))
+                .unwrap_or_default()
+        };
         for flight in r.pool().flights() {
             flight.reported.borrow_mut().reassign(read);
         }
@@ -225,8 +235,11 @@ pub(super) fn on_head(r: Request<'_>) {
         // A flight whose cost may need the whole response waits for `on_end`.
         let flights = r.pool().flights().filter(|flight| !flight.has_late_cost);
         for (flight, evaluator) in flights.zip(context.evaluators()) {
-            let earlier = (&*flight.reported.borrow(), r.upstream());
-            flight.step(|life| evaluator.respond(life, text(status).as_bytes(), earlier));
+            let upstreams = Upstreams {
+                earlier: &flight.reported.borrow(),
+                current: r.upstream(),
+            };
+            flight.step(|life| evaluator.respond(life, text(status).as_bytes(), upstreams));
         }
     });
 }

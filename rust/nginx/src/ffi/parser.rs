@@ -208,8 +208,8 @@ impl<'c> Conf<'c> {
         // SAFETY: the array is initialised and holds handlers; a push returns room for one or null.
         unsafe {
             for handler in added {
-                let slot = std::ptr::NonNull::new(ngx_array_push(array))?;
-                slot.cast().write(raw(*handler));
+                let element = std::ptr::NonNull::new(ngx_array_push(array))?;
+                element.cast().write(raw(*handler));
             }
             Some(array.as_slice_mut())
         }

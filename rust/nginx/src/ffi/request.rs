@@ -5,6 +5,7 @@ use std::{mem, ptr};
 
 use gabion::http_request::UNSERVED_STATUS_MIN;
 use gabion_pipeline::clients::is_forwarded;
+use gabion_rule::Monotonic;
 use ngx::ffi::{
     ngx_connection_t, ngx_hash_key, ngx_http_complex_value_t, ngx_http_core_get_method,
     ngx_http_core_run_phases, ngx_http_get_variable, ngx_http_post_request,
@@ -39,14 +40,14 @@ pub(super) fn worker() -> usize {
 }
 
 /// Monotonic time from the C library, which is where nginx's timers get theirs.
-pub(super) fn monotonic_ns() -> u64 {
+pub(super) fn monotonic_now() -> Monotonic {
     // SAFETY: all zeros is a valid `timespec`, and the call only writes to it.
     let time = unsafe {
         let mut time = mem::zeroed();
         libc::clock_gettime(libc::CLOCK_MONOTONIC, &mut time);
         time
     };
-    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+    Monotonic::from_nanos(time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64)
 }
 
 impl<'r> Subject<'r> for Request<'r> {

@@ -127,7 +127,7 @@ fn late_wait_warning(draft: &Draft, early: &Limits, deferred: &Limits) -> Option
 }
 
 /// Gives a level its limits under the final catalog.
-pub(super) fn finish(loc: &mut LocConf, (draft, plan): (&Draft, &Plan)) -> Result<(), ConfError> {
+pub(super) fn finish(loc: &mut LocConf, draft: &Draft, plan: &Plan) -> Result<(), ConfError> {
     let Phases {
         mut early,
         mut deferred,
@@ -153,8 +153,7 @@ fn is_exact(catalog: &Catalog, rule: u16) -> bool {
     catalog.table.exact_name(rule).is_some()
 }
 
-/// Sets the flags that say what the rules of `gabion_limit` and `gabion_domain` need. A *flight*
-/// tracks a request that may wait, holds a slot, or is charged after its response.
+/// Sets the flags that say what the rules of `gabion_limit` and `gabion_domain` need.
 fn describe_rules(limits: &mut Limits, draft: &Draft, plan: &Plan) {
     let catalog = &plan.catalog;
     let table = &catalog.table;

@@ -5,7 +5,7 @@
 
 use std::fmt::Arguments;
 
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_observe::masking::masked_message;
 use gabion_observe::unmatched::never_matched;
 use gabion_pipeline::stats::Cause;
@@ -62,7 +62,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         if !self.logs(log::ERROR) {
             return;
         }
-        if let Some([rows, hits, exhausted]) = zone.take_evictions(monotonic_ns()) {
+        if let Some([rows, hits, exhausted]) = zone.take_evictions(monotonic_now()) {
             let name = &self.ready.catalog.zones[bound.zone].name;
             let mut remedy = format!("raise the size of zone \"{name}\"");
             if let Some(keys) = bound.rule.cardinality {

@@ -12,7 +12,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
+use gabion_rule::Monotonic;
 use gabion_table::RawMem;
 
 use crate::limits::{FAST_STOP_PATIENCE_MS, LEASE_LOOK_MS};
@@ -28,9 +29,9 @@ pub(crate) struct Drain {
     /// The worker's zones of counters.
     zones: Vec<Arc<Zone<RawMem>>>,
     /// When the worker began to drain.
-    since_ns: OnceLock<u64>,
+    draining_since: OnceLock<Monotonic>,
     /// When the worker began to wait in a fast stop.
-    stopping_ns: OnceLock<u64>,
+    stopping_since: OnceLock<Monotonic>,
     /// Whether the zones have all the hits that this worker waits for.
     is_finished: AtomicBool,
 }
@@ -39,8 +40,8 @@ impl Drain {
     pub(crate) fn new(zones: Vec<Arc<Zone<RawMem>>>) -> Self {
         Drain {
             zones,
-            since_ns: OnceLock::new(),
-            stopping_ns: OnceLock::new(),
+            draining_since: OnceLock::new(),
+            stopping_since: OnceLock::new(),
             is_finished: AtomicBool::new(false),
         }
     }
@@ -55,12 +56,12 @@ impl Drain {
     ///
     /// If the other workers cannot be seen, the answer is yes, so that this worker does not wait.
     pub(crate) fn has_successor(&self) -> bool {
-        let since_ns = self.since_ns.get_or_init(|| {
+        let draining_since = *self.draining_since.get_or_init(|| {
             Role::Serving.give_up();
-            monotonic_ns()
+            monotonic_now()
         });
         // In a stop, a worker that has not noticed it yet would look like a successor.
-        let is_settled = !self.is_leader() || monotonic_ns() - since_ns >= NOTICE_NS;
+        let is_settled = !self.is_leader() || monotonic_now() - draining_since >= NOTICE_NS;
         // A replaced zone means that a reload has started new workers.
         self.zones.iter().any(|zone| zone.is_retired())
             || Role::Serving
@@ -75,10 +76,8 @@ impl Drain {
 
     /// Whether a fast stop must wait, because other workers have yet to charge their requests.
     pub(crate) fn awaits_last_charges(&self) -> bool {
-        let waited_ns = self
-            .stopping_ns
-            .get_or_init(monotonic_ns)
-            .abs_diff(monotonic_ns());
+        let stopping_since = *self.stopping_since.get_or_init(monotonic_now);
+        let waited_ns = monotonic_now().nanos_since(stopping_since);
         self.is_leader()
             && waited_ns < FAST_STOP_PATIENCE_MS * 1_000_000
             && Role::Counting.has_other() == Some(true)

@@ -20,8 +20,9 @@ use std::time::Duration;
 
 use gabion::cluster::{self, Cluster, Host};
 use gabion::specs::TableSpecs;
-use gabion_driver::{Bell, ClusterClock, DriverHandle, monotonic_ns};
+use gabion_driver::{Bell, ClusterClock, DriverHandle, monotonic_now};
 use gabion_node::LimiterSpec;
+use gabion_rule::Monotonic;
 use gabion_table::{Mem, SubSpec};
 
 use self::fence::Fence;
@@ -118,8 +119,8 @@ struct Running<M: Mem> {
     /// Whether it started with the previous driver's peers. Their published list is not overwritten
     /// until this driver has a peer set.
     inherited_peers: bool,
-    /// When the last published snapshot was taken, in monotonic time. 0 before the first.
-    posted_mono_ns: u64,
+    /// When the last published snapshot was taken. `ZERO` before the first.
+    posted_at: Monotonic,
 }
 
 impl<M: Mem + Send + Sync + 'static> Leader<M> {
@@ -178,7 +179,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
                 let snapshot = running.driver.poll_snapshot();
                 // The configured port is taken, and the driver uses another. That is expected only
                 // during a binary upgrade, so the driver is told whether one is still going on.
-                if snapshot.stands_in_for.is_some() {
+                if snapshot.fallback_for.is_some() {
                     running.driver.set_hosting(hosting(settings));
                 }
                 // A running driver can raise its session, and the next driver's must be higher.
@@ -214,7 +215,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
         if running.is_none() && self.parts.iter().any(|part| part.zone.is_retired()) {
             return;
         }
-        let now = tick_of(monotonic_ns());
+        let now = tick_of(monotonic_now());
         let (is_holder, acquired) = lead.look_at_lease(self.me, self.pid, now);
         if acquired && settings.gossip_bind().is_some() {
             say(
@@ -329,7 +330,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             fence,
             duty,
             inherited_peers,
-            posted_mono_ns: 0,
+            posted_at: Monotonic::ZERO,
         })
     }
 }
@@ -337,15 +338,15 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
 /// Publishes the driver's latest snapshot, at most every [`POST_EVERY_MS`].
 fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running<M>) {
     let snapshot = running.driver.poll_snapshot();
-    let due_ns = running.posted_mono_ns + POST_EVERY_MS * 1_000_000;
+    let due = running.posted_at + POST_EVERY_MS * 1_000_000;
     // The next driver starts with the published peers, so an empty list must not replace them.
     if running.inherited_peers && snapshot.stats.peer_sets == 0 {
         return;
     }
-    if running.posted_mono_ns != 0 && snapshot.taken_mono_ns < due_ns {
+    if running.posted_at != Monotonic::ZERO && snapshot.taken_at < due {
         return;
     }
-    running.posted_mono_ns = snapshot.taken_mono_ns;
+    running.posted_at = snapshot.taken_at;
     // Readiness is kept in shared memory, so a new driver does not make the instance unready.
     let is_ready = lead.is_caught_up() || running.driver.is_caught_up();
     // `post` calls this with ever fewer peers and bounds until the text fits. With 0, all that is
@@ -364,7 +365,7 @@ fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running<M>) {
             state["exact"] = server.owners.json();
         }
         state["ready"] = is_ready.into();
-        state["taken_mono_ns"] = snapshot.taken_mono_ns.into();
+        state["taken_mono_ns"] = snapshot.taken_at.as_nanos().into();
         state
     });
     if is_ready {
@@ -448,7 +449,9 @@ mod tests {
         let place = gabion_rule::Place::new("nginx.conf", 1, 1);
         let applied = settings.apply("gabion_gossip_bind", &["127.0.0.1:0"], place);
         assert_eq!(applied, Ok(()));
-        let (stop, logged, polls) = (Stop::default(), RefCell::new(Vec::new()), Cell::new(0));
+        let stop = Stop::default();
+        let logged = RefCell::new(Vec::new());
+        let polls = Cell::new(0);
         let zone = Arc::clone(&leader.parts[0].zone);
         let began = Instant::now();
         let duty = || {

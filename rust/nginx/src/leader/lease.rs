@@ -8,12 +8,15 @@
 //! after one term, so two workers never both keep renewing. Ticks are compared as serial numbers
 //! and may wrap.
 
+use gabion_rule::Monotonic;
+
 use crate::limits::{LEASE_TERM_TICKS, LEASE_TICK_MS};
 
-/// The tick of a monotonic time in nanoseconds.
-pub(crate) fn tick_of(mono_ns: u64) -> u32 {
+/// The tick that a time falls in.
+pub(crate) fn tick_of(time: Monotonic) -> u32 {
     // Truncation is intended: ticks are serial numbers with a period of 497 days.
-    u32::try_from((mono_ns / (LEASE_TICK_MS * 1_000_000)) & u64::from(u32::MAX)).unwrap_or(0)
+    u32::try_from((time.as_nanos() / (LEASE_TICK_MS * 1_000_000)) & u64::from(u32::MAX))
+        .unwrap_or(0)
 }
 
 /// A decoded lease word.
@@ -116,8 +119,15 @@ mod tests {
         assert_eq!(step(word, 8, now.wrapping_add(20)), Step::Wait);
         let after = now.wrapping_add(LEASE_TERM_TICKS);
         assert!(matches!(step(word, 8, after), Step::Take(_)));
-        assert_eq!(tick_of(u64::MAX), tick_of(u64::MAX), "no overflow");
+        assert_eq!(
+            tick_of(Monotonic::MAX),
+            tick_of(Monotonic::MAX),
+            "no overflow"
+        );
         let period_ns = (1u64 << 32) * LEASE_TICK_MS * 1_000_000;
-        assert_eq!(tick_of(period_ns + LEASE_TICK_MS * 1_000_000), 1);
+        assert_eq!(
+            tick_of(Monotonic::from_nanos(period_ns + LEASE_TICK_MS * 1_000_000)),
+            1
+        );
     }
 }

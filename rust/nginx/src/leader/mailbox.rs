@@ -11,6 +11,7 @@
 //! Every step is a compare-and-swap that includes the deadline, so it fails once the tray has gone
 //! to another request.
 
+use gabion_rule::Monotonic;
 use gabion_table::{Mem, RawMem};
 
 use crate::memory::board::{Board, Posted};
@@ -33,7 +34,12 @@ const SENT: u64 = 1;
 const RECEIVED: u64 = 2;
 const ANSWERED: u64 = 3;
 
-/// A fixed number of request trays in shared memory. Every `now_ns` is monotonic time.
+/// The deadline in a state word.
+fn deadline_of(state: u64) -> Monotonic {
+    Monotonic::from_nanos(state & !PHASE_BITS)
+}
+
+/// A fixed number of request trays in shared memory.
 #[derive(Debug)]
 pub(crate) struct Mailbox(RawMem);
 
@@ -43,13 +49,18 @@ pub(crate) struct Ticket {
     /// The index of its tray's first word, which holds the state.
     word: usize,
     /// When the tray is free again. It also tells this request from later ones in the same tray.
-    deadline_ns: u64,
+    deadline: Monotonic,
 }
 
 impl Ticket {
     /// Whether its tray may have gone to another request.
-    pub(crate) fn has_expired(self, now_ns: u64) -> bool {
-        now_ns >= self.deadline_ns
+    pub(crate) fn has_expired(self, now: Monotonic) -> bool {
+        now >= self.deadline
+    }
+
+    /// The state word of its tray in this phase.
+    fn state(self, phase: u64) -> u64 {
+        self.deadline.as_nanos() | phase
     }
 
     fn buffer(self) -> Board {
@@ -78,12 +89,12 @@ impl Mailbox {
     }
 
     fn is_in(&self, ticket: Ticket, phase: u64) -> bool {
-        self.0.load(ticket.word) == ticket.deadline_ns | phase
+        self.0.load(ticket.word) == ticket.state(phase)
     }
 
     /// Moves a tray to the phase `to` from the one before it.
     fn advance(&self, ticket: Ticket, to: u64) -> bool {
-        let next = ticket.deadline_ns | to;
+        let next = ticket.state(to);
         self.0.cas(ticket.word, next - 1, next).is_ok()
     }
 
@@ -96,19 +107,25 @@ impl Mailbox {
 
     /// Queues a request; `None` while every tray is taken, or if the request is longer than
     /// `MESSAGE_BYTES`.
-    pub(crate) fn send(&self, request: &str, now_ns: u64) -> Option<Ticket> {
-        self.send_in(TRAYS, request, now_ns, TIMEOUT_NS)
+    pub(crate) fn send(&self, request: &str, now: Monotonic) -> Option<Ticket> {
+        self.send_in(TRAYS, request, now, TIMEOUT_NS)
     }
 
     /// As [`Mailbox::send`], for a survey.
     #[cfg(feature = "ngx-module")]
-    pub(crate) fn send_survey(&self, request: &str, now_ns: u64) -> Option<Ticket> {
-        self.send_in(SURVEY_TRAYS, request, now_ns, SURVEY_TIMEOUT_NS)
+    pub(crate) fn send_survey(&self, request: &str, now: Monotonic) -> Option<Ticket> {
+        self.send_in(SURVEY_TRAYS, request, now, SURVEY_TIMEOUT_NS)
     }
 
-    fn send_in(&self, trays: usize, request: &str, now_ns: u64, timeout_ns: u64) -> Option<Ticket> {
-        let deadline_ns = (now_ns + timeout_ns) & !PHASE_BITS;
-        let ticket = self.claim(trays, now_ns, deadline_ns)?;
+    fn send_in(
+        &self,
+        trays: usize,
+        request: &str,
+        now: Monotonic,
+        timeout_ns: u64,
+    ) -> Option<Ticket> {
+        let deadline = deadline_of((now + timeout_ns).as_nanos());
+        let ticket = self.claim(trays, now, deadline)?;
         // The request is too long. Its tray stays claimed until the deadline.
         if !ticket.buffer().post(&self.0, request) {
             return None;
@@ -117,27 +134,27 @@ impl Mailbox {
     }
 
     /// Takes one of the first `trays` trays that is free or has expired.
-    fn claim(&self, trays: usize, now_ns: u64, deadline_ns: u64) -> Option<Ticket> {
+    fn claim(&self, trays: usize, now: Monotonic, deadline: Monotonic) -> Option<Ticket> {
         for (word, state) in self.trays().take(trays) {
             // The state is the deadline, give or take its phase. A free tray's state is 0.
-            if state > now_ns {
+            if state > now.as_nanos() {
                 continue;
             }
-            if self.0.cas(word, state, deadline_ns).is_ok() {
-                return Some(Ticket { word, deadline_ns });
+            if self.0.cas(word, state, deadline.as_nanos()).is_ok() {
+                return Some(Ticket { word, deadline });
             }
         }
         None
     }
 
     /// Takes the request that expires first. Only one worker has it at a time.
-    pub(crate) fn receive(&self, now_ns: u64) -> Option<(Ticket, String)> {
+    pub(crate) fn receive(&self, now: Monotonic) -> Option<(Ticket, String)> {
         let sent = self
             .trays()
-            .filter(|(_, state)| state & PHASE_BITS == SENT && *state > now_ns);
+            .filter(|(_, state)| state & PHASE_BITS == SENT && *state > now.as_nanos());
         let (word, state) = sent.min_by_key(|(_, state)| *state)?;
-        let deadline_ns = state & !PHASE_BITS;
-        let ticket = Ticket { word, deadline_ns };
+        let deadline = deadline_of(state);
+        let ticket = Ticket { word, deadline };
         // The text is read first. If the swap then succeeds, the tray still belonged to this
         // request.
         let request = self.read(ticket)?;
@@ -156,9 +173,10 @@ impl Mailbox {
 
     /// Queues a received request again, with its old deadline, so that the next driver takes it.
     pub(crate) fn put_back(&self, ticket: Ticket) {
-        let Ticket { word, deadline_ns } = ticket;
         // It fails if the tray has gone to another request.
-        let _ = self.0.cas(word, deadline_ns | RECEIVED, deadline_ns | SENT);
+        let _ = self
+            .0
+            .cas(ticket.word, ticket.state(RECEIVED), ticket.state(SENT));
     }
 
     /// Takes the response, if there is one yet, and frees the tray.
@@ -167,9 +185,7 @@ impl Mailbox {
             return None;
         }
         let response = self.read(ticket)?;
-        self.0
-            .cas(ticket.word, ticket.deadline_ns | ANSWERED, 0)
-            .ok()?;
+        self.0.cas(ticket.word, ticket.state(ANSWERED), 0).ok()?;
         Some(response)
     }
 }
@@ -181,11 +197,13 @@ mod tests {
     #[test]
     fn abandoned_trays_are_reused_and_late_answers_are_dropped() {
         let mailbox = Mailbox::new(RawMem::private(Mailbox::BYTES).unwrap());
-        let sent = (0..99).filter_map(|n| mailbox.send(&n.to_string(), n * 8));
+        let sent =
+            (0..99).filter_map(|n| mailbox.send(&n.to_string(), Monotonic::from_nanos(n * 8)));
         assert_eq!(sent.count(), TRAYS);
-        let (stale, request) = mailbox.receive(999).unwrap();
+        let (stale, request) = mailbox.receive(Monotonic::from_nanos(999)).unwrap();
         assert_eq!(request, "0");
-        let (later, longest) = (2 * TIMEOUT_NS, "x".repeat(Mailbox::MESSAGE_BYTES));
+        let later = Monotonic::from_nanos(2 * TIMEOUT_NS);
+        let longest = "x".repeat(Mailbox::MESSAGE_BYTES);
         let ticket = mailbox.send(&longest, later).unwrap();
         assert_eq!(mailbox.receive(later), Some((ticket, longest)));
         assert_eq!(mailbox.receive(later), None);

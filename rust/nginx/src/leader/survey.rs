@@ -75,7 +75,7 @@ mod asking {
     use gabion_admin::reader::Reader;
     use gabion_admin::survey::{Asked, Survey};
     use gabion_admin::{api as admin, survey};
-    use gabion_driver::monotonic_ns;
+    use gabion_driver::monotonic_now;
 
     use super::{Mailbox, Message, Site};
 
@@ -85,8 +85,9 @@ mod asking {
     /// Blocks until the leader answers. `None` if the mailbox is full or no answer comes in time.
     fn ask(mailbox: &Mailbox, Asked { question, inquiry }: Asked) -> Option<Survey> {
         let message: Message = (question.counters, question.per_rule, question.most, inquiry);
-        let ticket = mailbox.send_survey(&serde_json::to_string(&message).ok()?, monotonic_ns())?;
-        while !ticket.has_expired(monotonic_ns()) {
+        let ticket =
+            mailbox.send_survey(&serde_json::to_string(&message).ok()?, monotonic_now())?;
+        while !ticket.has_expired(monotonic_now()) {
             std::thread::sleep(POLL);
             if let Some(text) = mailbox.collect(ticket) {
                 return survey::decode(&text);

@@ -97,7 +97,7 @@ pub(crate) fn apply<M: Mem>(named: &NamedZone<M>, command: ControlCommand) {
     let Some(keys) = zone.table.denied_keys() else {
         return;
     };
-    // The command alone, packed like the word of a slot. The total is named by the hash of the
+    // The command alone, packed like a rule's control word. The total is named by the hash of the
     // limiter or the flag.
     let word = applied(ControlState::default(), command).word();
     match command {
@@ -131,11 +131,13 @@ pub(crate) fn catch_up<M: Mem>(zone: &Zone<M>, rules: &[Names], keys: &DeniedKey
                 before.with_generation(generation)
             });
         }
-        for (slot, flag) in names.flags.into_iter().enumerate() {
+        for (flag_index, flag) in names.flags.into_iter().enumerate() {
             let word = flag.map_or(0, |flag| keys.total(flag));
             if word & IS_SET != 0 {
                 let share = ControlState::from_word(word).share();
-                zone.change_control_state(rule, slot, flag, &|before| before.with_share(share));
+                zone.change_control_state(rule, flag_index, flag, &|before| {
+                    before.with_share(share)
+                });
             }
         }
     }
@@ -153,10 +155,10 @@ pub(crate) fn adopt_flags<M: Mem>(zone: &Zone<M>, rules: &[Names]) {
         return;
     };
     for (rule, names) in rules.iter().enumerate() {
-        for (slot, flag) in names.flags.into_iter().enumerate() {
+        for (flag_index, flag) in names.flags.into_iter().enumerate() {
             if let Some(share) = flag.and_then(|flag| last_share(keys, flag)) {
-                zone.change_control_state(rule, slot, flag, &|before| {
-                    // A setting that the slot already has stays.
+                zone.change_control_state(rule, flag_index, flag, &|before| {
+                    // A setting that the flag already has stays.
                     before.with_share(before.share().or(Some(share)))
                 });
             }
@@ -164,14 +166,16 @@ pub(crate) fn adopt_flags<M: Mem>(zone: &Zone<M>, rules: &[Names]) {
     }
 }
 
-/// Applies a command to the slots of the rules that it concerns.
+/// Applies a command to the control words of the rules that it concerns.
 fn write<M: Mem>(zone: &Zone<M>, names: &[Names], command: ControlCommand) {
     for (rule, names) in names.iter().enumerate() {
-        for (slot, flag) in names.flags.into_iter().enumerate() {
-            // The reset generation is stored in the first slot only.
+        for (flag_index, flag) in names.flags.into_iter().enumerate() {
+            // The reset generation is stored with the first flag only.
             let is_reset = matches!(command, ControlCommand::Reset { .. });
-            if concerns((names.limiter, flag), command) && (slot == 0 || !is_reset) {
-                zone.change_control_state(rule, slot, flag, &|before| applied(before, command));
+            if concerns((names.limiter, flag), command) && (flag_index == 0 || !is_reset) {
+                zone.change_control_state(rule, flag_index, flag, &|before| {
+                    applied(before, command)
+                });
             }
         }
     }
@@ -193,8 +197,8 @@ impl Saved {
             for (rule, names) in rules.iter().enumerate() {
                 let generation = saved.generations.entry(names.limiter).or_default();
                 *generation = zone.reset_generation(rule).max(*generation);
-                for (slot, flag) in names.flags.into_iter().enumerate() {
-                    let share = zone.control_state(rule, slot, flag).share();
+                for (flag_index, flag) in names.flags.into_iter().enumerate() {
+                    let share = zone.control_state(rule, flag_index, flag).share();
                     saved.shares.extend(flag.map(|flag| (flag, share)));
                 }
             }
@@ -204,9 +208,9 @@ impl Saved {
 
     pub(crate) fn write<M: Mem>(&self, zone: &Zone<M>, rules: &[Names]) {
         for (rule, names) in rules.iter().enumerate() {
-            for (slot, flag) in names.flags.into_iter().enumerate() {
-                // The reset generation is stored in the first slot only.
-                let generation = if slot == 0 {
+            for (flag_index, flag) in names.flags.into_iter().enumerate() {
+                // The reset generation is stored with the first flag only.
+                let generation = if flag_index == 0 {
                     self.generations.get(&names.limiter)
                 } else {
                     None
@@ -214,7 +218,7 @@ impl Saved {
                 let share = flag.and_then(|flag| *self.shares.get(&flag)?);
                 let state =
                     ControlState::default().with_generation(generation.copied().unwrap_or(0));
-                zone.change_control_state(rule, slot, flag, &|_| state.with_share(share));
+                zone.change_control_state(rule, flag_index, flag, &|_| state.with_share(share));
             }
         }
     }
@@ -255,11 +259,11 @@ mod tests {
             generation: 5,
         });
         on_command(off(2));
-        let seen = |at: usize, rule: usize, slot, flag| {
+        let seen = |at: usize, rule: usize, flag_index, flag| {
             let zone = &zones[at].0;
             (
                 zone.reset_generation(rule),
-                zone.control_state(rule, slot, flag).share(),
+                zone.control_state(rule, flag_index, flag).share(),
             )
         };
         assert_eq!(seen(0, 0, 0, Some(1)), (7, None));
@@ -286,17 +290,19 @@ mod tests {
             },
         );
         apply(&old, off(2));
-        let (new, names) = (small(3), [C, named(30, [Some(2), None]), B]);
-        let (other, alone) = (small(1), [named(40, [None, None])]);
+        let new = small(3);
+        let names = [C, named(30, [Some(2), None]), B];
+        let other = small(1);
+        let alone = [named(40, [None, None])];
         Saved::read(&[(&old.0, &old.1), (&other, &alone)]).write(&new, &names);
         let seen = [0, 1, 2].map(|rule| {
-            let share = |slot| {
-                new.control_state(rule, slot, names[rule].flags[slot])
+            let share = |flag_index| {
+                new.control_state(rule, flag_index, names[rule].flags[flag_index])
                     .share()
             };
             (
                 new.reset_generation(rule),
-                [0, 1].map(|slot| share(slot).is_some()),
+                [0, 1].map(|flag_index| share(flag_index).is_some()),
             )
         });
         let expected = [(0, [true, false]), (0, [true, false]), (7, [false, true])];

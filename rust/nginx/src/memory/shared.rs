@@ -9,10 +9,11 @@
 use std::time::Duration;
 
 use gabion_admin::instance::ReloadRecord;
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_observe::sampling::text::Formatter;
 use gabion_observe::sampling::{EVERY_DEFAULT, KeySketches, Latency, Samples};
 use gabion_observe::values::{SERIES_DEFAULT, ValueCounts};
+use gabion_rule::Monotonic;
 use gabion_table::{Mem, RawMem};
 
 use crate::leader::mailbox::Mailbox;
@@ -71,7 +72,7 @@ impl Shared {
             mailbox = Some(next(Mailbox::BYTES)?);
             keys = Some(next(KeySketches::BYTES)?);
         }
-        let _ = header.cas(STARTED_NS, 0, monotonic_ns()); // fails after a reload
+        let _ = header.cas(STARTED_NS, 0, monotonic_now().as_nanos()); // fails after a reload
         Ok(Self {
             header,
             mailbox: mailbox.map(Mailbox::new),
@@ -94,7 +95,8 @@ impl Shared {
     }
 
     pub(crate) fn uptime(&self) -> Duration {
-        Duration::from_nanos(monotonic_ns().saturating_sub(self.header.load(STARTED_NS)))
+        let started_at = Monotonic::from_nanos(self.header.load(STARTED_NS));
+        Duration::from_nanos(monotonic_now().nanos_since(started_at))
     }
 
     pub(crate) fn reloads(&self) -> ReloadRecord {

@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 
 use gabion_pipeline::activity::LAST_MATCH;
 use gabion_pipeline::stats::{Cause, Counter, RuleCounts, Tally};
-use gabion_rule::ControlState;
+use gabion_rule::{ClusterTime, ControlState, Monotonic};
 use gabion_table::{Mem, Table, TableStats};
 
 use crate::limits::LOG_EVERY_S;
@@ -50,6 +50,7 @@ const AT_SESSION: usize = 6;
 /// The secret under which counter keys are hashed.
 const AT_SECRET: usize = 7; // and 8
 const AT_LEADER_PID: usize = 9;
+/// How many times the lease was acquired.
 const AT_TAKEOVERS: usize = 10;
 const AT_TABLE_WORDS: usize = 11;
 /// The version and length of the text on the board.
@@ -263,6 +264,12 @@ impl<M: Mem> Zone<M> {
         i64::from_ne_bytes(self.head.load(AT_OFFSET).to_ne_bytes())
     }
 
+    /// The cluster time at a reading of this host's monotonic clock.
+    #[inline(always)]
+    pub(crate) fn cluster_time(&self, mono: Monotonic) -> ClusterTime {
+        ClusterTime::from_nanos(mono.as_nanos().saturating_add_signed(self.offset_ns()))
+    }
+
     /// Stores the clock offset. Called by the driver.
     pub(crate) fn set_offset(&self, offset_ns: i64) {
         self.store(AT_OFFSET, u64::from_ne_bytes(offset_ns.to_ne_bytes()));
@@ -394,14 +401,16 @@ impl<M: Mem> Zone<M> {
 
     /// The rows, hits and exhausted rows evicted since the last report. Among all workers, one
     /// caller gets them every [`LOG_EVERY_S`] seconds.
-    pub(crate) fn take_evictions(&self, now_mono_ns: u64) -> Option<[u64; 3]> {
-        let due_ns = self.head.load(AT_NEXT_REPORT);
-        let next_ns = now_mono_ns + LOG_EVERY_S * 1_000_000_000;
-        if now_mono_ns < due_ns {
+    pub(crate) fn take_evictions(&self, now: Monotonic) -> Option<[u64; 3]> {
+        let due = Monotonic::from_nanos(self.head.load(AT_NEXT_REPORT));
+        let next = now + LOG_EVERY_S * 1_000_000_000;
+        if now < due {
             return None;
         }
         // The worker that moves the time forward makes the report.
-        self.head.cas(AT_NEXT_REPORT, due_ns, next_ns).ok()?;
+        self.head
+            .cas(AT_NEXT_REPORT, due.as_nanos(), next.as_nanos())
+            .ok()?;
         let stats = self.table.stats();
         let totals = [
             stats.evicted_rows,

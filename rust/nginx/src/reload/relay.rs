@@ -17,10 +17,10 @@ use std::io::{self, PipeReader, PipeWriter, Read as _, Write as _};
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::{Arc, OnceLock};
 
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_observe::events::Decided;
 use gabion_pipeline::lifecycle::Catalog as _;
-use gabion_pipeline::{Batch, Rules, Store};
+use gabion_pipeline::{Batch, Location, Rules, Store};
 use gabion_rule::in_flight::Part;
 use gabion_rule::own_limits::Plan;
 use gabion_rule::{FlagIdx, Key, KeyHasher, RuleIdx, RuleTable, Share};
@@ -182,9 +182,8 @@ impl Sink {
         let mut batch = Batch::default();
         // `settled` marks the hits as a late charge, for a request that was already admitted.
         batch.checks.push(check.settled(None));
-        // Counters use cluster time, which is monotonic time plus the zone's offset.
-        let now_ns = monotonic_ns().saturating_add_signed(zone.offset_ns());
-        batch.decide(self, now_ns, |finding, denied| {
+        let now = zone.cluster_time(monotonic_now());
+        batch.decide(self, now, |finding, denied| {
             if let Some(add) = zone.counters(self.worker, check.index.into()) {
                 finding.count(denied, add);
             }
@@ -195,7 +194,7 @@ impl Sink {
                 let decided = Decided {
                     rules: &self.catalog.table,
                     finding,
-                    now_ns,
+                    now,
                     name: None,
                 };
                 events.notify(decided, self);
@@ -217,7 +216,7 @@ impl Rules for Sink {
 
     // A rule's reset generation, which each reset by an operator raises.
     fn generation(&self, rule: RuleIdx) -> u32 {
-        let (zone, index) = self.locate(rule);
+        let Location { zone, index } = self.locate(rule);
         self.zone(zone)
             .map_or(0, |zone| zone.reset_generation(index.into()))
     }
@@ -227,7 +226,7 @@ impl Rules for Sink {
         None
     }
 
-    fn locate(&self, rule: RuleIdx) -> (u16, RuleIdx) {
+    fn locate(&self, rule: RuleIdx) -> Location {
         self.catalog.locate(rule)
     }
 }

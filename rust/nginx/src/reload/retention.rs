@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion::specs::{Retained, TableSpecs, counter_name};
-use gabion_rule::KeyHasher;
+use gabion_rule::{KeyHasher, Monotonic};
 
 use crate::config::catalog::{Catalog, ZonePlan, memory_name};
 use crate::limits::{ZONE_BYTES_MIN, ZONES_MAX};
@@ -33,14 +33,13 @@ pub(crate) struct Retention(BTreeMap<String, Removed>);
 
 impl Retention {
     /// Appends hidden zones to the new `catalog` for the rules that `old` has and `catalog` lacks,
-    /// and returns the new configuration's retention. `self` is that of `old`, and `now_ns` is
-    /// monotonic time.
+    /// and returns the new configuration's retention. `self` is that of `old`.
     pub(crate) fn carry_over(
         &self,
         old: &Catalog,
         catalog: &mut Catalog,
         hasher: Option<&KeyHasher>,
-        now_ns: u64,
+        now: Monotonic,
     ) -> Retention {
         // `placed` has the counters that some zone holds already, so that no rule is kept twice.
         let configured = catalog.zones.iter().flat_map(|zone| &zone.subs);
@@ -59,8 +58,9 @@ impl Retention {
             // Fills `specs` with the candidates that have not expired and have no zone yet, as far
             // as the caps on rules and zones allow.
             let retained = before.retained.carry_over(
-                (&before.specs, &mut specs),
-                now_ns,
+                &before.specs,
+                &mut specs,
+                now,
                 |counter| !placed.contains(&counter),
                 |rules| rules.len() <= rules_left && next.0.len() < ZONES_MAX,
             );

@@ -14,11 +14,11 @@ use gabion_pipeline::bans::Ban;
 use gabion_pipeline::clients::Client;
 use gabion_pipeline::lifecycle::{self, Catalog as _};
 use gabion_pipeline::stats::{Cause, Counter};
-use gabion_pipeline::{Batch, Check, Finding, Rules, Store};
-use gabion_rule::cost;
+use gabion_pipeline::{Batch, Check, Finding, Location, Rules, Store};
 use gabion_rule::in_flight::Part;
 use gabion_rule::program::Program;
 use gabion_rule::queue::Tenant;
+use gabion_rule::{ClusterTime, Monotonic, cost};
 use gabion_rule::{FlagIdx, KeyHasher, Matching, RuleIdx, RuleTable, Share};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;
@@ -43,6 +43,7 @@ mod state;
 
 pub(crate) use buckets::{Delay, Limited, Trial};
 pub(crate) use connections::Cap;
+pub(crate) use late::Upstreams;
 pub(crate) use origin::{Block, Directive, Origins};
 pub(crate) use redirect::{ChargedBy, Evaluation};
 pub(crate) use run::Unfinished;
@@ -91,7 +92,7 @@ pub(crate) trait RequestContext {
     /// Empty if a variable is unset; `None` if evaluating it failed, or there is no such template.
     fn value(&self, variable: Variable) -> Option<&[u8]>;
     fn warn(&self, warning: Warning<'_>);
-    fn monotonic_ns(&self) -> u64;
+    fn monotonic_now(&self) -> Monotonic;
     /// nginx's cached time, in seconds since 1970.
     fn unix_s(&self) -> u64;
     /// The text of `$remote_addr`.
@@ -119,7 +120,7 @@ pub(crate) trait RequestContext {
         stage: Stage,
         batch: &mut Batch,
         host: &impl lifecycle::Host,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> bool;
     /// Keeps the request's time in a queue, for the variables.
     fn note_queued(&self, queued: lifecycle::Queued);
@@ -251,7 +252,7 @@ impl<R: RequestContext> Rules for Evaluator<'_, R> {
     /// raising it starts all of the rule's counters anew.
     #[inline(always)]
     fn generation(&self, rule: RuleIdx) -> u32 {
-        let (zone, index) = self.locate(rule);
+        let Location { zone, index } = self.locate(rule);
         self.zone(zone)
             .map_or(0, |zone| zone.reset_generation(index.into()))
     }
@@ -260,12 +261,12 @@ impl<R: RequestContext> Rules for Evaluator<'_, R> {
     fn flag(&self, flag: FlagIdx) -> Option<Share> {
         let at = self.catalog.flags.get(usize::from(flag))?;
         self.zone(at.zone)?
-            .control_state(at.index.into(), at.slot, at.name)
+            .control_state(at.index.into(), at.flag_index, at.name)
             .share()
     }
 
     #[inline(always)]
-    fn locate(&self, rule: RuleIdx) -> (u16, RuleIdx) {
+    fn locate(&self, rule: RuleIdx) -> Location {
         self.catalog.locate(rule)
     }
 
@@ -323,7 +324,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
 
     /// Counts a delay for the rule that causes it.
     pub(crate) fn count_delay(&self, delay: Delay) {
-        let (zone, index) = self.locate(delay.rule);
+        let Location { zone, index } = self.locate(delay.rule);
         if let Some(zone) = self.zone(zone) {
             zone.note_delay(index.into(), !delay.is_enforced);
             self.remember_delay(delay, zone);
@@ -354,19 +355,17 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         }
     }
 
-    /// The cluster's time, by the clock offset in the zone of the batch's first check. It is 0 for
-    /// an empty batch, which charges nothing.
+    /// The cluster's time, by the clock offset in the zone of the batch's first check. It is zero
+    /// for an empty batch, which charges nothing.
     #[inline(always)]
-    fn now_ns(&self, batch: &Batch) -> u64 {
+    fn now(&self, batch: &Batch) -> ClusterTime {
         let zone = batch.checks.first().and_then(|check| self.zone(check.zone));
-        zone.map_or(0, |zone| self.zone_time_ns(zone))
+        zone.map_or(ClusterTime::ZERO, |zone| self.zone_time(zone))
     }
 
     #[inline(always)]
-    fn zone_time_ns(&self, zone: &Zone<RawMem>) -> u64 {
-        self.request
-            .monotonic_ns()
-            .saturating_add_signed(zone.offset_ns())
+    fn zone_time(&self, zone: &Zone<RawMem>) -> ClusterTime {
+        zone.cluster_time(self.request.monotonic_now())
     }
 
     /// Counts a finding, warns of evictions, and relays its hits if a reload has replaced its zone.
@@ -423,7 +422,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
     /// Counts why a rule was skipped.
     #[inline(always)]
     fn count_outcome(&self, rule: RuleIdx, counter: Counter) {
-        let (zone, index) = self.locate(rule);
+        let Location { zone, index } = self.locate(rule);
         if let Some(zone) = self.zone(zone) {
             if let Some(add) = zone.counters(self.worker, index.into()) {
                 add(counter, 1);

@@ -18,7 +18,7 @@ struct Side {
 #[derive(Default)]
 struct Pair {
     sides: [Side; 2],
-    now_ns: u64,
+    now: Monotonic,
 }
 
 impl Pair {
@@ -36,18 +36,23 @@ impl Pair {
     }
 
     fn run<T>(&mut self, at: usize, step: impl FnOnce(&mut Channel, &mut Env<'_>) -> T) -> T {
-        let (side, mut events) = (&mut self.sides[at], VecDeque::new());
+        let side = &mut self.sides[at];
+        let mut events = VecDeque::new();
         let mut env = Env {
-            now_ns: self.now_ns,
+            now: self.now,
             round_trip_ns: MS,
             generation: &mut side.generation,
             events: &mut events,
         };
         let result = step(&mut side.channel, &mut env);
-        let (own, theirs) = (side.channel.generation, side.channel.theirs);
+        let own = side.channel.generation;
+        let theirs = side.channel.theirs;
         for event in events {
             match event {
-                Event::Opened(_) => (side.sent, side.received) = (0, 0),
+                Event::Opened(_) => {
+                    side.sent = 0;
+                    side.received = 0;
+                }
                 Event::Closed(_) => side.closures += 1,
                 Event::Message(_, message) => {
                     assert_eq!(message, Self::label(theirs, own, side.received));
@@ -65,7 +70,7 @@ impl Pair {
             .collect::<Vec<_>>()
         {
             let label = Self::label(side.channel.generation, side.channel.theirs, side.sent);
-            side.channel.push(label, self.now_ns);
+            side.channel.push(label, self.now);
             side.sent += 1;
         }
     }
@@ -79,7 +84,7 @@ impl Pair {
     /// Runs a healthy network for this many milliseconds.
     fn heal(&mut self, ms: u64) {
         for at in (0..2 * ms).map(|step| usize::from(step % 2 == 1)) {
-            self.now_ns += MS / 2;
+            self.now += MS / 2;
             for segment in std::mem::take(&mut self.sides[at].inbox) {
                 self.run(at, |channel, env| channel.receive(segment, env));
             }
@@ -99,7 +104,7 @@ proptest! {
             let pick = usize::try_from(n).unwrap() % inbox.len().max(1);
             match (action, inbox.get(pick).cloned()) {
                 (0, _) => pair.push(at, if n > 690 { n } else { n % 20 }),
-                (1, _) => pair.now_ns += n * MS / 7,
+                (1, _) => pair.now += n * MS / 7,
                 (2, Some(_)) => _ = inbox.swap_remove(pick),
                 (3 | 4, Some(segment)) => pair.run(at, |c, env| c.receive(segment, env)),
                 _ => pair.transmit(at),
@@ -108,7 +113,7 @@ proptest! {
         pair.heal(600);
         let [a, b] = &pair.sides;
         prop_assert_eq!((a.sent, b.sent), (b.received, a.received));
-        prop_assert_eq!([a.channel.due_ns(), b.channel.due_ns()], [u64::MAX; 2]);
+        prop_assert_eq!([a.channel.due_at(), b.channel.due_at()], [Monotonic::MAX; 2]);
     }
 }
 
@@ -117,12 +122,12 @@ fn a_peer_is_given_up_after_a_quarter_second_and_taken_back_when_it_answers() {
     let mut pair = Pair::new();
     pair.heal(10);
     pair.push(0, 1);
-    let began_ns = pair.now_ns;
+    let began_at = pair.now;
     while pair.sides[0].channel.is_open() {
-        pair.now_ns = pair.now_ns.max(pair.sides[0].channel.due_ns());
+        pair.now = pair.now.max(pair.sides[0].channel.due_at());
         pair.transmit(0);
     }
-    assert!((SILENT_NS..SILENT_NS + 40 * MS).contains(&(pair.now_ns - began_ns)));
+    assert!((SILENT_NS..SILENT_NS + 40 * MS).contains(&(pair.now - began_at)));
     assert!(pair.sides[0].channel.is_silent);
     pair.heal(10);
     let state = |side: &Side| {

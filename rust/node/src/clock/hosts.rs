@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use gabion_rule::{ClusterTime, Monotonic};
+
 use super::{MS_I64, Sample};
 use crate::Now;
 use crate::limits::{DECAY_MAX_PPM, MS, SECOND};
@@ -24,8 +26,8 @@ struct Report {
     offset_ms: i64,
     /// Its clock's age when it sent the report.
     age_ns: u64,
-    /// When the report arrived, in monotonic time.
-    received_ns: u64,
+    /// When the report arrived.
+    received_at: Monotonic,
     /// The peer's host clock minus this member's monotonic time. Unlike `offset_ms`, it stays valid
     /// when either member corrects its cluster time.
     base_ns: i128,
@@ -38,9 +40,9 @@ pub(super) struct Hosts {
     offset_ms: i64,
     /// This host's clock minus monotonic time at the last reading.
     base_ns: Option<i128>,
-    /// The monotonic time from which this clock's *age* is measured. It restarts when the host's
-    /// wall clock jumps by more than 1 s against its monotonic clock, after a step or a suspend.
-    undisturbed_since_ns: u64,
+    /// The time from which this clock's *age* is measured. It restarts when the host's wall clock
+    /// jumps by more than 1 s against its monotonic clock, after a step or a suspend.
+    undisturbed_since: Monotonic,
     /// Whether this host's clock has ever jumped. This member then never overrules cluster time.
     has_jumped: bool,
     /// Added to the age of a clock that was already corrected when this node took it over.
@@ -51,7 +53,7 @@ pub(super) struct Hosts {
 /// A host's clock minus this member's cluster time. `base_ns` is that host's clock minus this
 /// member's monotonic time.
 fn offset_ns(base_ns: i128, now: Now) -> i64 {
-    let offset_ns = base_ns + i128::from(now.mono_ns) - i128::from(now.cluster_ns);
+    let offset_ns = base_ns + i128::from(now.mono.as_nanos()) - i128::from(now.cluster.as_nanos());
     i64::try_from(offset_ns).unwrap_or(i64::MAX).max(-i64::MAX)
 }
 
@@ -60,32 +62,33 @@ fn is_near(a_ns: i64, b_ns: i64) -> bool {
 }
 
 impl Hosts {
-    pub(super) fn new(now_ns: u64) -> Self {
+    pub(super) fn new(now: Monotonic) -> Self {
         Hosts {
             offset_ms: 0,
             base_ns: None,
             has_jumped: false,
             inherited_ns: 0,
-            undisturbed_since_ns: now_ns,
+            undisturbed_since: now,
             peers: BTreeMap::new(),
         }
     }
 
     /// Records a reading of this host's clock; true when peers need a new report.
     pub(super) fn read(&mut self, host_ns: u64, now: Now) -> bool {
-        let base_ns = i128::from(host_ns) - i128::from(now.mono_ns);
+        let base_ns = i128::from(host_ns) - i128::from(now.mono.as_nanos());
         let before = self.base_ns.replace(base_ns);
         let jumped = before.is_some_and(|before| before.abs_diff(base_ns) > JUMP_NS);
         if jumped {
-            self.undisturbed_since_ns = now.mono_ns;
+            self.undisturbed_since = now.mono;
             self.has_jumped = true;
             self.inherited_ns = 0;
-        } else if before.is_none() && u128::from(host_ns.abs_diff(now.cluster_ns)) > JUMP_NS {
+        } else if before.is_none() && u128::from(host_ns.abs_diff(now.cluster.as_nanos())) > JUMP_NS
+        {
             // Cluster time already differs from the host at the first reading, so it was corrected
             // before a reload. It counts as established.
             self.inherited_ns = ESTABLISHED_NS;
         }
-        let offset_ms = (host_ns / MS) as i64 - (now.cluster_ns / MS) as i64;
+        let offset_ms = (host_ns / MS) as i64 - now.cluster.as_millis() as i64;
         // Each report costs a frame to every peer, so small changes are not announced: up to 1/64
         // of the offset, or 2 ms if that is more.
         let tolerance_ms = (offset_ms.unsigned_abs() / 64).max(2);
@@ -122,13 +125,13 @@ impl Hosts {
         members: usize,
         now: Now,
     ) -> Option<i64> {
-        if members < 3 || self.has_jumped || self.own_age_ns(now.mono_ns) >= ESTABLISHED_NS {
+        if members < 3 || self.has_jumped || self.own_age_ns(now.mono) >= ESTABLISHED_NS {
             return None;
         }
         // Each vote is one host's clock minus this member's cluster time.
         let mut votes = vec![offset_ns(self.base_ns?, now)];
         for (peer, sample) in heard {
-            if self.age_ns(peer, now.mono_ns)? >= ESTABLISHED_NS {
+            if self.age_ns(peer, now.mono)? >= ESTABLISHED_NS {
                 return None;
             }
             let report = self.peers.get(&peer)?;
@@ -138,7 +141,7 @@ impl Hosts {
             // must agree.
             let host_ahead_ns = report.offset_ms.saturating_mul(MS_I64);
             let sampled = sample.offset_ns.saturating_add(host_ahead_ns);
-            if sample.at_ns > report.received_ns && !is_near(vote, sampled) {
+            if sample.taken_at > report.received_at && !is_near(vote, sampled) {
                 return None;
             }
             votes.push(vote);
@@ -152,35 +155,35 @@ impl Hosts {
         (2 * agreeing > members && !is_near(median, followed_ns)).then_some(step_ns)
     }
 
-    pub(super) fn own_age_ns(&self, now_ns: u64) -> u64 {
-        now_ns.saturating_sub(self.undisturbed_since_ns) + self.inherited_ns
+    pub(super) fn own_age_ns(&self, now: Monotonic) -> u64 {
+        now.nanos_since(self.undisturbed_since) + self.inherited_ns
     }
 
     /// How long a peer's clock has run undisturbed; `None` if it has not reported.
-    pub(super) fn age_ns(&self, peer: u64, now_ns: u64) -> Option<u64> {
+    pub(super) fn age_ns(&self, peer: u64, now: Monotonic) -> Option<u64> {
         let report = self.peers.get(&peer)?;
         Some(
             report
                 .age_ns
-                .saturating_add(now_ns.saturating_sub(report.received_ns)),
+                .saturating_add(now.nanos_since(report.received_at)),
         )
     }
 
-    /// Stores a peer's report, which the peer sent at its cluster time `sent_ns`.
+    /// Stores a peer's report, which the peer sent at `sent_at` on its own clock.
     pub(super) fn on_report(
         &mut self,
         peer: u64,
         offset_ms: i64,
         age_ms: u64,
-        sent_ns: u64,
-        now_ns: u64,
+        sent_at: ClusterTime,
+        now: Monotonic,
     ) {
-        let host_ns = i128::from(sent_ns) + i128::from(offset_ms) * i128::from(MS);
+        let host_ns = i128::from(sent_at.as_nanos()) + i128::from(offset_ms) * i128::from(MS);
         let report = Report {
             offset_ms,
             age_ns: age_ms.saturating_mul(MS),
-            received_ns: now_ns,
-            base_ns: host_ns - i128::from(now_ns),
+            received_at: now,
+            base_ns: host_ns - i128::from(now.as_nanos()),
         };
         self.peers.insert(peer, report);
     }

@@ -3,6 +3,7 @@
 //! A round sends the same updates to several peers, so they are encoded once and copied into each
 //! peer's frame. A packet holds the counts as they were when it was built.
 
+use gabion_rule::{Key, Monotonic};
 use gabion_wire::{MAX_FRAME_BYTES, Origin, SpreadRow, encode_spread};
 
 use crate::context::Context;
@@ -27,7 +28,7 @@ impl Forwarding {
     /// Encodes the rows of a repair reply, and returns the packet numbers. Each cell's rows must be
     /// adjacent.
     pub(crate) fn packets_of(&mut self, rows: &[Update], cx: &mut Context) -> std::ops::Range<u64> {
-        self.forget_old(cx.now.mono_ns);
+        self.forget_old(cx.now.mono);
         let from = self.end();
         self.encode(rows, usize::MAX, cx);
         from..self.end()
@@ -37,7 +38,7 @@ impl Forwarding {
     /// It stops only between cells, so it can exceed `most`.
     pub(super) fn encode(&mut self, rows: &[Update], most: usize, cx: &mut Context) -> usize {
         let mut builder = Builder {
-            now_ns: cx.now.mono_ns,
+            now: cx.now.mono,
             ..Builder::default()
         };
         let mut counts = Vec::new();
@@ -97,7 +98,7 @@ impl Forwarding {
                 (Some(name), count)
             };
             if count > 0 {
-                builder.push((limiter, group.epoch), cell.key(), name, count);
+                builder.push(limiter, group.epoch, cell.key(), name, count);
             }
         }
     }
@@ -108,7 +109,7 @@ impl Forwarding {
 struct Builder {
     /// The packets that are complete.
     packets: Vec<Packet>,
-    now_ns: u64,
+    now: Monotonic,
     /// The encoded sections of the open packet, and their number.
     bytes: Vec<u8>,
     sections: usize,
@@ -124,7 +125,8 @@ struct Builder {
 
 impl Builder {
     /// Adds a row. `name` is its origin, or `None` for this member.
-    fn push(&mut self, scope: (u64, u64), key: gabion_rule::Key, name: Option<Origin>, count: u32) {
+    fn push(&mut self, limiter: u64, epoch: u64, key: Key, name: Option<Origin>, count: u32) {
+        let scope = (limiter, epoch);
         if self.rows.is_empty() || self.scope != scope || self.origins.len() >= ORIGINS_MAX {
             self.close_section();
             self.scope = scope;
@@ -167,7 +169,7 @@ impl Builder {
     }
 
     /// The most bytes a row adds.
-    fn cost(&self, key: gabion_rule::Key, name: Option<Origin>, count: u32) -> usize {
+    fn cost(&self, key: Key, name: Option<Origin>, count: u32) -> usize {
         let mut bytes = NUMBER_BYTES + varint_len(count);
         if self.rows.is_empty() {
             bytes += SECTION_BYTES;
@@ -199,7 +201,7 @@ impl Builder {
             self.packets.push(Packet {
                 bytes: std::mem::take(&mut self.bytes).into_boxed_slice(),
                 sections: self.sections,
-                at_ns: self.now_ns,
+                built_at: self.now,
             });
         }
         self.bytes.clear();
@@ -211,7 +213,6 @@ impl Builder {
 #[allow(clippy::cast_possible_truncation)]
 mod tests {
     use super::*;
-    use gabion_rule::Key;
     use gabion_wire::{FrameWriter, Header, Section, decode};
 
     #[test]
@@ -231,11 +232,12 @@ mod tests {
                     incarnation: u64::MAX,
                 };
                 let origin = (node > 1).then_some(name);
-                let scope = ((i / (1 + round * 10)) << 60, (1 << 48) - 1);
+                let limiter = (i / (1 + round * 10)) << 60;
+                let epoch = (1 << 48) - 1;
                 let key = Key::new(draw(1 + round * 5), i / 7);
                 let count = (u64::from(u32::MAX) >> draw(32)) as u32;
-                builder.push(scope, key, origin, count);
-                rows.push((scope, key, origin, count));
+                builder.push(limiter, epoch, key, origin, count);
+                rows.push(((limiter, epoch), key, origin, count));
             }
             builder.close_packet();
             let mut read = Vec::new();

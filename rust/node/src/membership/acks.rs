@@ -18,6 +18,7 @@
 
 use std::collections::VecDeque;
 
+use gabion_rule::Monotonic;
 use gabion_wire::Ack;
 
 use crate::frame::{Carried, Plan};
@@ -27,7 +28,7 @@ use crate::limits::{ACK_EVERY_FRAMES, LOSS_GAP_FRAMES, MAX_IN_FLIGHT, MS, Tunabl
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sent {
     pub(crate) seq: u64,
-    pub(crate) at_ns: u64,
+    pub(crate) sent_at: Monotonic,
     /// What must be sent again if the frame is lost.
     pub(crate) carried: Carried,
 }
@@ -46,11 +47,11 @@ pub(crate) struct Tx {
     in_flight: VecDeque<Sent>,
     /// The (sequence number, send time) of the latest frames, with or without an ack request, for
     /// round-trip samples.
-    ring: [(u64, u64); RING],
+    ring: [(u64, Monotonic); RING],
     /// Largest sequence number acknowledged.
     pub(crate) acked: u64,
     /// When `acked` last rose.
-    pub(crate) acked_at_ns: u64,
+    pub(crate) acked_at: Monotonic,
     /// The smoothed round trip, 0 until measured, and its mean deviation.
     pub(crate) srtt_ns: u64,
     rttvar_ns: u64,
@@ -75,9 +76,9 @@ impl Tx {
             next_seq: next_seq.max(1),
             first_seq: next_seq.max(1),
             in_flight: VecDeque::new(),
-            ring: [(0, 0); RING],
+            ring: [(0, Monotonic::ZERO); RING],
             acked: 0,
-            acked_at_ns: 0,
+            acked_at: Monotonic::ZERO,
             srtt_ns: 0,
             rttvar_ns: 0,
             backoff: 0,
@@ -150,21 +151,21 @@ impl Tx {
     }
 
     /// Records a frame just written under `next_seq`.
-    pub(crate) fn sent(&mut self, now_ns: u64, wants_ack: bool, carried: Carried) {
+    pub(crate) fn sent(&mut self, now: Monotonic, wants_ack: bool, carried: Carried) {
         let seq = self.next_seq;
         self.next_seq += 1;
-        self.ring[ring_offset(seq)] = (seq, now_ns);
+        self.ring[ring_offset(seq)] = (seq, now);
         if wants_ack {
             self.in_flight.push_back(Sent {
                 seq,
-                at_ns: now_ns,
+                sent_at: now,
                 carried,
             });
         }
     }
 
     /// Removes the frames that an ack covers or shows to be lost, and samples the round trip.
-    pub(crate) fn on_ack(&mut self, ack: &Ack, now_ns: u64) -> Acked {
+    pub(crate) fn on_ack(&mut self, ack: &Ack, now: Monotonic) -> Acked {
         let mut out = Acked::default();
         // An ack for a number that was never sent to this peer is ignored. It may be meant for an
         // earlier process at this address.
@@ -174,12 +175,12 @@ impl Tx {
         out.ours = true;
         if ack.largest > self.acked {
             self.acked = ack.largest;
-            self.acked_at_ns = now_ns;
+            self.acked_at = now;
             self.backoff = 0;
-            if let Some(sent_ns) = self.sent_at(ack.largest) {
+            if let Some(sent_at) = self.sent_at(ack.largest) {
                 // The time for which the peer held the ack back is no part of the round trip.
                 let delay = u64::from(ack.delay_us) * 1_000;
-                let rtt = now_ns.saturating_sub(sent_ns).saturating_sub(delay).max(1);
+                let rtt = now.nanos_since(sent_at).saturating_sub(delay).max(1);
                 self.measure(rtt);
                 out.rtt_ns = Some(rtt);
             }
@@ -196,13 +197,13 @@ impl Tx {
     }
 
     /// When a frame was sent, if that is still known.
-    fn sent_at(&self, seq: u64) -> Option<u64> {
-        let (latest, sent_ns) = self.ring[ring_offset(seq)];
+    fn sent_at(&self, seq: u64) -> Option<Monotonic> {
+        let (latest, sent_at) = self.ring[ring_offset(seq)];
         if latest == seq {
-            return Some(sent_ns);
+            return Some(sent_at);
         }
         let index = self.in_flight.binary_search_by_key(&seq, |sent| sent.seq);
-        Some(self.in_flight[index.ok()?].at_ns)
+        Some(self.in_flight[index.ok()?].sent_at)
     }
 
     /// Updates the estimates as TCP does: a sample weighs 1/8 in the round trip, and 1/4 in its
@@ -230,18 +231,18 @@ impl Tx {
     }
 
     /// When the oldest frame in flight counts as lost.
-    pub(crate) fn deadline_ns(&self, t: &Tunables) -> Option<u64> {
+    pub(crate) fn deadline(&self, t: &Tunables) -> Option<Monotonic> {
         self.in_flight
             .front()
-            .map(|sent| sent.at_ns + self.rto_ns(t))
+            .map(|sent| sent.sent_at + self.rto_ns(t))
     }
 
     /// Removes and returns the frames that have timed out, and backs off if there are any.
-    pub(crate) fn on_time(&mut self, t: &Tunables, now_ns: u64) -> Vec<Sent> {
+    pub(crate) fn on_time(&mut self, t: &Tunables, now: Monotonic) -> Vec<Sent> {
         let rto = self.rto_ns(t);
         let mut lost = Vec::new();
         while let Some(oldest) = self.in_flight.front()
-            && oldest.at_ns + rto <= now_ns
+            && oldest.sent_at + rto <= now
         {
             lost.extend(self.in_flight.pop_front());
         }
@@ -262,7 +263,7 @@ impl Tx {
         self.forget();
         self.first_seq = self.next_seq;
         self.acked = 0;
-        self.acked_at_ns = 0;
+        self.acked_at = Monotonic::ZERO;
     }
 }
 
@@ -285,27 +286,27 @@ pub(crate) struct Rx {
     /// Frames that requested an ack and have not had one.
     pending: u32,
     /// When the ack for those frames must go out.
-    due_ns: Option<u64>,
+    due_at: Option<Monotonic>,
     /// Whether any frame has arrived since the last ack.
     fresh: bool,
     /// When the frame with the `largest` sequence number arrived.
-    largest_at_ns: u64,
+    largest_at: Monotonic,
     largest: u64,
     /// When a frame last arrived out of sequence.
-    gap_at_ns: Option<u64>,
+    gap_at: Option<Monotonic>,
 }
 
 impl Rx {
     /// Records a frame, and schedules an ack if it wants one.
-    pub(crate) fn received(&mut self, seq: u64, wants_ack: bool, now_ns: u64, t: &Tunables) {
+    pub(crate) fn received(&mut self, seq: u64, wants_ack: bool, now: Monotonic, t: &Tunables) {
         // A frame that comes late or twice counts as a gap too, but the very first frame does not.
         let gap = self.largest > 0 && seq != self.largest + 1;
         if gap {
-            self.gap_at_ns = Some(now_ns);
+            self.gap_at = Some(now);
         }
         if seq > self.largest {
             self.largest = seq;
-            self.largest_at_ns = now_ns;
+            self.largest_at = now;
         }
         self.fresh = true;
         if wants_ack {
@@ -316,51 +317,51 @@ impl Rx {
             } else {
                 t.ack_delay_ns
             };
-            let due = now_ns + wait;
-            self.due_ns = Some(self.due_ns.map_or(due, |d| d.min(due)));
+            let due = now + wait;
+            self.due_at = Some(self.due_at.map_or(due, |d| d.min(due)));
         }
     }
 
     /// When an ack must be sent. It is 0, which means at once, after `ACK_EVERY_FRAMES` frames, so
     /// that the sender's window of twice as many does not fill.
-    pub(crate) fn deadline_ns(&self) -> Option<u64> {
+    pub(crate) fn deadline(&self) -> Option<Monotonic> {
         if self.pending >= ACK_EVERY_FRAMES {
-            return Some(0);
+            return Some(Monotonic::ZERO);
         }
-        self.due_ns
+        self.due_at
     }
 
     /// Whether a frame arrived out of sequence in the last `within_ns`.
-    pub(crate) fn gap_within(&self, now_ns: u64, within_ns: u64) -> bool {
-        self.gap_at_ns
-            .is_some_and(|gap_ns| now_ns.saturating_sub(gap_ns) <= within_ns)
+    pub(crate) fn gap_within(&self, now: Monotonic, within_ns: u64) -> bool {
+        self.gap_at
+            .is_some_and(|gap_at| now.nanos_since(gap_at) <= within_ns)
     }
 
     /// Whether a planned frame gets an ack: if one is due, or can be piggybacked.
-    pub(crate) fn adds_ack(&self, plan: &Plan, now_ns: u64) -> bool {
+    pub(crate) fn adds_ack(&self, plan: &Plan, now: Monotonic) -> bool {
         // Frames that requested no ack get one in the next keepalive, as a round-trip sample.
         let may_piggyback = if plan.keepalive {
             self.fresh
         } else {
             self.pending > 0
         };
-        self.is_due(now_ns) || (may_piggyback && !plan.is_empty())
+        self.is_due(now) || (may_piggyback && !plan.is_empty())
     }
 
-    pub(crate) fn is_due(&self, now_ns: u64) -> bool {
-        self.deadline_ns().is_some_and(|d| d <= now_ns)
+    pub(crate) fn is_due(&self, now: Monotonic) -> bool {
+        self.deadline().is_some_and(|d| d <= now)
     }
 
     /// Time since the frame with the largest number arrived, microseconds.
-    pub(crate) fn delay_us(&self, now_ns: u64) -> u32 {
-        let us = now_ns.saturating_sub(self.largest_at_ns) / 1_000;
+    pub(crate) fn delay_us(&self, now: Monotonic) -> u32 {
+        let us = now.nanos_since(self.largest_at) / 1_000;
         u32::try_from(us).unwrap_or(u32::MAX)
     }
 
     /// Records that an ack was sent.
     pub(crate) fn acked(&mut self) {
         self.pending = 0;
-        self.due_ns = None;
+        self.due_at = None;
         self.fresh = false;
     }
 }
@@ -368,6 +369,10 @@ impl Rx {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn at(ns: u64) -> Monotonic {
+        Monotonic::from_nanos(ns)
+    }
 
     fn ack(largest: u64, missing: &[u64]) -> Ack {
         let mut before = u64::MAX;
@@ -390,11 +395,11 @@ mod tests {
                 range,
                 ..Carried::default()
             };
-            tx.sent(i, true, carried);
+            tx.sent(at(i), true, carried);
         }
-        assert!(tx.on_ack(&ack(4, &[2, 3]), 10).lost.is_empty());
+        assert!(tx.on_ack(&ack(4, &[2, 3]), at(10)).lost.is_empty());
         assert_eq!(tx.in_flight(), 4);
-        let lost = tx.on_ack(&ack(5, &[2]), 11).lost;
+        let lost = tx.on_ack(&ack(5, &[2]), at(11)).lost;
         assert_eq!(
             lost.iter()
                 .map(|s| (s.seq, s.carried.range))
@@ -407,8 +412,8 @@ mod tests {
     #[test]
     fn an_ack_of_what_was_never_sent_changes_nothing() {
         let mut tx = Tx::new(1);
-        tx.sent(0, true, Carried::default());
-        assert!(tx.on_ack(&ack(9, &[]), 5).rtt_ns.is_none());
+        tx.sent(at(0), true, Carried::default());
+        assert!(tx.on_ack(&ack(9, &[]), at(5)).rtt_ns.is_none());
         assert_eq!((tx.in_flight(), tx.acked), (1, 0));
     }
 
@@ -416,11 +421,11 @@ mod tests {
     fn time_outs_back_off_and_an_ack_ends_the_back_off() {
         let t = Tunables::default();
         let mut tx = Tx::new(1);
-        let mut now = 0;
+        let mut now = Monotonic::ZERO;
         let mut waits = Vec::new();
         for _ in 0..5 {
             tx.sent(now, true, Carried::default());
-            let due = tx.deadline_ns(&t).unwrap();
+            let due = tx.deadline(&t).unwrap();
             assert!(tx.on_time(&t, due - 1).is_empty());
             assert_eq!(tx.on_time(&t, due).len(), 1);
             waits.push(due - now);
@@ -435,22 +440,22 @@ mod tests {
         tx.sent(now, true, Carried::default());
         assert_eq!(tx.on_ack(&ack(6, &[]), now + 40_000).rtt_ns, Some(40_000));
         tx.sent(now, true, Carried::default());
-        assert_eq!(tx.deadline_ns(&t).unwrap() - now, t.rto_min_ns);
+        assert_eq!(tx.deadline(&t).unwrap() - now, t.rto_min_ns);
     }
 
     #[test]
     fn acks_are_owed_to_frames_that_want_one_only() {
         let t = Tunables::default();
         let mut rx = Rx::default();
-        rx.received(1, false, 5, &t);
-        assert_eq!(rx.deadline_ns(), None);
-        rx.received(2, true, 5, &t);
-        assert_eq!(rx.deadline_ns(), Some(5 + t.ack_delay_ns));
-        (3..34).for_each(|seq| rx.received(seq, true, 5, &t));
-        assert!(rx.is_due(5));
+        rx.received(1, false, at(5), &t);
+        assert_eq!(rx.deadline(), None);
+        rx.received(2, true, at(5), &t);
+        assert_eq!(rx.deadline(), Some(at(5) + t.ack_delay_ns));
+        (3..34).for_each(|seq| rx.received(seq, true, at(5), &t));
+        assert!(rx.is_due(at(5)));
         rx.acked();
-        assert_eq!(rx.deadline_ns(), None);
-        rx.received(36, true, 5, &t);
-        assert_eq!(rx.deadline_ns(), Some(5 + t.ack_delay_ns / 8));
+        assert_eq!(rx.deadline(), None);
+        rx.received(36, true, at(5), &t);
+        assert_eq!(rx.deadline(), Some(at(5) + t.ack_delay_ns / 8));
     }
 }

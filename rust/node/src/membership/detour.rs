@@ -17,6 +17,7 @@
 
 use std::collections::VecDeque;
 
+use gabion_rule::Monotonic;
 use gabion_wire::Piece;
 
 use crate::limits::{MS, SECOND, Tunables};
@@ -34,9 +35,9 @@ const HALVES_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub(crate) struct Detour {
     /// When a relay first brought a new frame, if none has come directly since.
-    only_relayed_since_ns: Option<u64>,
+    only_relayed_since: Option<Monotonic>,
     /// Until when the peer wants copies.
-    wanted_until_ns: u64,
+    wanted_until: Monotonic,
     /// Selects the relay among the candidates. It advances while the peer does not answer, so that
     /// each candidate is tried.
     pub(crate) turn: usize,
@@ -46,26 +47,26 @@ pub(crate) struct Detour {
 
 impl Detour {
     pub(crate) fn on_direct_frame(&mut self) {
-        self.only_relayed_since_ns = None;
+        self.only_relayed_since = None;
     }
 
-    pub(crate) fn on_relayed_frame(&mut self, now_ns: u64) {
-        self.only_relayed_since_ns.get_or_insert(now_ns);
+    pub(crate) fn on_relayed_frame(&mut self, now: Monotonic) {
+        self.only_relayed_since.get_or_insert(now);
     }
 
     /// Records the request in an envelope. A shorter request does not cut an earlier one short.
-    pub(crate) fn on_copies_wanted(&mut self, for_ms: u16, now_ns: u64) {
-        self.wanted_until_ns = self.wanted_until_ns.max(now_ns + u64::from(for_ms) * MS);
+    pub(crate) fn on_copies_wanted(&mut self, for_ms: u16, now: Monotonic) {
+        self.wanted_until = self.wanted_until.max(now + u64::from(for_ms) * MS);
     }
 
     /// Whether either end is known to miss the other's direct frames.
-    pub(crate) fn is_in_use(&self, now_ns: u64) -> bool {
-        self.only_relayed_since_ns.is_some() || now_ns < self.wanted_until_ns
+    pub(crate) fn is_in_use(&self, now: Monotonic) -> bool {
+        self.only_relayed_since.is_some() || now < self.wanted_until
     }
 
-    fn is_only_relayed_for(&self, duration_ns: u64, now_ns: u64) -> bool {
-        self.only_relayed_since_ns
-            .is_some_and(|since_ns| now_ns >= since_ns + duration_ns)
+    fn is_only_relayed_for(&self, duration_ns: u64, now: Monotonic) -> bool {
+        self.only_relayed_since
+            .is_some_and(|since| now >= since + duration_ns)
     }
 
     /// Takes the content of one envelope, which is a complete frame or half of one. Returns the
@@ -94,24 +95,24 @@ impl Detour {
 
 impl Link {
     /// Whether a keepalive or the answer to a hello is overdue.
-    pub(crate) fn is_overdue(&self, now_ns: u64, t: &Tunables) -> bool {
+    pub(crate) fn is_overdue(&self, now: Monotonic, t: &Tunables) -> bool {
         // The wait doubles with each hello, so it is four times the minimum once two hellos have
         // been sent.
         let repeats_hello = self.handshake.hello_wait_ns >= 4 * t.hello_min_ns;
-        self.misses_keepalive(now_ns, t) || (self.wants_hello() && repeats_hello)
+        self.misses_keepalive(now, t) || (self.wants_hello() && repeats_hello)
     }
 
     /// Whether the peer has been silent for 1.5 keepalive intervals.
-    fn misses_keepalive(&self, now_ns: u64, t: &Tunables) -> bool {
-        self.up && now_ns > self.last_in_ns + t.idle_heartbeat_ns * self.slow * 3 / 2
+    fn misses_keepalive(&self, now: Monotonic, t: &Tunables) -> bool {
+        self.up && now > self.last_heard_at + t.idle_heartbeat_ns * self.slow * 3 / 2
     }
 
     /// For how long the peer should send copies through a relay. That is a few keepalive intervals
     /// if the direct path seems cut. A peer that merely `owes_ack` may only be slow, so it gets a
     /// short trial.
-    pub(crate) fn copies_wanted_ms(&self, owes_ack: bool, now_ns: u64, t: &Tunables) -> u16 {
-        let is_cut = self.misses_keepalive(now_ns, t)
-            || self.detour.is_only_relayed_for(DIRECT_LAG_NS, now_ns);
+    pub(crate) fn copies_wanted_ms(&self, owes_ack: bool, now: Monotonic, t: &Tunables) -> u16 {
+        let is_cut =
+            self.misses_keepalive(now, t) || self.detour.is_only_relayed_for(DIRECT_LAG_NS, now);
         let wanted_ns = if is_cut {
             // Each keepalive renews the request, and one may be lost.
             t.idle_heartbeat_ns * self.slow * 5 / 2
@@ -128,7 +129,7 @@ impl Link {
     /// The time is measured up to its last frame, so mere silence does not make this true.
     pub(super) fn depends_on_relay(&self) -> bool {
         self.detour
-            .is_only_relayed_for(WARN_AFTER_NS, self.last_in_ns)
+            .is_only_relayed_for(WARN_AFTER_NS, self.last_heard_at)
     }
 }
 

@@ -14,6 +14,8 @@
 
 use std::net::SocketAddr;
 
+use gabion_rule::Monotonic;
+
 use crate::limits::{SECOND, STRANGER_FRAMES_PER_S, STRANGER_SOURCES, UNLISTED_FRAMES_PER_S};
 use crate::membership::address::address_hash;
 
@@ -22,25 +24,25 @@ use crate::membership::address::address_hash;
 struct Budget {
     per_s: u64,
     /// When the bucket will be full again.
-    full_at_ns: u64,
+    full_at: Monotonic,
 }
 
 impl Budget {
     fn new(per_s: u64) -> Budget {
         Budget {
             per_s,
-            full_at_ns: 0,
+            full_at: Monotonic::ZERO,
         }
     }
 
-    /// Takes one token if there is one. Each token puts `full_at_ns` off by 1 / `per_s` seconds,
+    /// Takes one token if there is one. Each token puts `full_at` off by 1 / `per_s` seconds,
     /// and the bucket is empty when that time is a full second ahead.
-    fn take(&mut self, now_ns: u64) -> bool {
+    fn take(&mut self, now: Monotonic) -> bool {
         let each_ns = SECOND / self.per_s;
-        let next_ns = self.full_at_ns.max(now_ns) + each_ns;
-        let fits = next_ns <= now_ns + SECOND;
+        let next_at = self.full_at.max(now) + each_ns;
+        let fits = next_at <= now + SECOND;
         if fits {
-            self.full_at_ns = next_ns;
+            self.full_at = next_at;
         }
         fits
     }
@@ -56,30 +58,30 @@ pub(crate) struct Flood {
     replies_per_s: u64,
     /// Tokens for replies to unlisted sources, and when they were last refilled.
     replies_left: u64,
-    replies_refilled_ns: u64,
+    replies_refilled_at: Monotonic,
 }
 
 impl Flood {
-    pub(crate) fn new(replies_per_s: u64, now_ns: u64) -> Flood {
+    pub(crate) fn new(replies_per_s: u64, now: Monotonic) -> Flood {
         Flood {
             replies_per_s,
             replies_left: replies_per_s,
-            replies_refilled_ns: now_ns,
+            replies_refilled_at: now,
             sources: vec![Budget::new(STRANGER_FRAMES_PER_S); STRANGER_SOURCES],
             unlisted: Budget::new(UNLISTED_FRAMES_PER_S),
         }
     }
 
     /// Takes one reply to an unlisted source from the budget, if there is one. spec: link-4
-    pub(super) fn take_reply(&mut self, now_ns: u64) -> bool {
-        let gained = now_ns
-            .saturating_sub(self.replies_refilled_ns)
+    pub(super) fn take_reply(&mut self, now: Monotonic) -> bool {
+        let gained = now
+            .nanos_since(self.replies_refilled_at)
             .saturating_mul(self.replies_per_s)
             / SECOND;
         // The time advances only with a whole token, or frequent calls would never gain any.
         if gained > 0 {
             self.replies_left = (self.replies_left + gained).min(self.replies_per_s);
-            self.replies_refilled_ns = now_ns;
+            self.replies_refilled_at = now;
         }
         if self.replies_left == 0 {
             return false;
@@ -92,20 +94,20 @@ impl Flood {
     ///
     /// `listed` says that the source is in the peer set. The source's own budget is tested first,
     /// so one flooding source cannot use up the budget that all unlisted sources share.
-    pub(crate) fn admits(&mut self, from: SocketAddr, listed: bool, now_ns: u64) -> bool {
+    pub(crate) fn admits(&mut self, from: SocketAddr, listed: bool, now: Monotonic) -> bool {
         let hash = address_hash(from);
         // Reduce before converting: with a 32-bit usize, all sources would otherwise map to 0.
         let index = usize::try_from((hash ^ (hash >> 32)) % STRANGER_SOURCES as u64).unwrap_or(0);
         let Some(source) = self.sources.get_mut(index) else {
             return false;
         };
-        if !source.take(now_ns) {
+        if !source.take(now) {
             return false;
         }
         if listed {
             return true;
         }
-        self.unlisted.take(now_ns)
+        self.unlisted.take(now)
     }
 }
 
@@ -119,14 +121,14 @@ mod tests {
 
     #[test]
     fn a_source_has_its_budget_and_no_more_however_long_it_was_silent() {
-        let mut flood = Flood::new(100, 0);
+        let mut flood = Flood::new(100, Monotonic::ZERO);
         for start_s in [1, 100] {
-            let now = start_s * SECOND;
+            let now = Monotonic::from_nanos(start_s * SECOND);
             let admitted = (0..5_000).filter(|_| flood.admits(addr(1, 1), true, now));
             assert_eq!(admitted.count() as u64, STRANGER_FRAMES_PER_S);
         }
         // A steady flood gets the rate, plus one second's burst however long the silence was.
-        let from = 200 * SECOND;
+        let from = Monotonic::from_nanos(200 * SECOND);
         let steady = (0..50_000u64).filter(|n| flood.admits(addr(1, 1), true, from + n * 20_000));
         let most = 2 * STRANGER_FRAMES_PER_S;
         assert!((most - 1..=most).contains(&(steady.count() as u64)));
@@ -134,13 +136,14 @@ mod tests {
 
     #[test]
     fn sources_in_no_peer_set_share_a_budget_that_listed_ones_do_not_need() {
-        let mut flood = Flood::new(100, 0);
+        let mut flood = Flood::new(100, Monotonic::ZERO);
         let mut admitted = 0;
         for port in 0..60_000 {
-            admitted += u64::from(flood.admits(addr(7, port), false, SECOND));
+            admitted +=
+                u64::from(flood.admits(addr(7, port), false, Monotonic::from_nanos(SECOND)));
         }
         assert_eq!(admitted, UNLISTED_FRAMES_PER_S);
         // The flood has hit every source budget, but a second later a peer gets through.
-        assert!(flood.admits(addr(1, 7_000), true, 2 * SECOND));
+        assert!(flood.admits(addr(1, 7_000), true, Monotonic::from_nanos(2 * SECOND)));
     }
 }

@@ -40,7 +40,7 @@ impl Membership {
         let Some(link) = self.links.get_mut(link_id) else {
             return;
         };
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         let period_ns = cx.t.idle_heartbeat_ns;
         // A frame that requests an ack has content, and so is sent anyway.
         let early = if plan.wants_ack() {
@@ -48,9 +48,9 @@ impl Membership {
         } else {
             0
         };
-        plan.keepalive = now + early >= link.keepalive_next_ns;
+        plan.keepalive = now + early >= link.keepalive_due_at;
         if plan.keepalive {
-            link.keepalive_next_ns = now + period_ns * if forwards { link.slow } else { 1 };
+            link.keepalive_due_at = now + period_ns * if forwards { link.slow } else { 1 };
         }
     }
 
@@ -69,8 +69,8 @@ impl Membership {
             return Err(WireError::OwnNode);
         }
         // This comes before `find`, which recognises a verified session from any address.
-        if !self.is_signed() && !self.allowlist.accepts(from, cx.now.mono_ns) {
-            if let Some(addr) = self.allowlist.on_ignored(from, cx.now.mono_ns) {
+        if !self.is_signed() && !self.allowlist.accepts(from, cx.now.mono) {
+            if let Some(addr) = self.allowlist.on_ignored(from, cx.now.mono) {
                 cx.note(Note::UnlistedSender { addr });
             }
             return Err(WireError::UnknownSource);
@@ -112,7 +112,7 @@ impl Membership {
         len: usize,
         cx: &mut Context,
     ) -> Result<bool, WireError> {
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         let Some(link) = self.links.get_mut(link_id) else {
             return Ok(false);
         };
@@ -120,7 +120,7 @@ impl Membership {
             // One side has restarted and this session is unverified, so start a handshake.
             // Replies to an unverified source are limited by the bytes that it has sent.
             link.handshake.unproven_in += len as u64;
-            if now >= link.handshake.replied_ns + cx.t.hello_min_ns / 2 {
+            if now >= link.handshake.replied_at + cx.t.hello_min_ns / 2 {
                 link.handshake.hello_owed = true;
             }
             cx.stats.drop_unproven += 1;
@@ -151,12 +151,12 @@ impl Membership {
     fn admits_unverified(&mut self, from: SocketAddr, known: Option<usize>, cx: &Context) -> bool {
         let link = known.and_then(|link_id| self.links.get(link_id));
         let listed = link.is_some_and(|link| link.configured);
-        self.flood.admits(from, listed, cx.now.mono_ns)
+        self.flood.admits(from, listed, cx.now.mono)
     }
 
     /// A header from this member. Its send time lets peers compare clocks.
     fn header(&self, seq: u64, flags: u8, cx: &Context) -> Header {
-        let sent_at_us = cx.now.cluster_ns / 1_000;
+        let sent_at_us = cx.now.cluster.as_nanos() / 1_000;
         let base = Header::new(self.cluster, cx.me.node, cx.me.incarnation, self.session);
         Header {
             flags,
@@ -180,9 +180,9 @@ impl Membership {
         rng: &mut dyn FnMut() -> u64,
         cx: &mut Context,
     ) -> Option<usize> {
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         let link = self.links.get(link_id)?;
-        let timed = link.wants_hello() && now >= link.handshake.hello_next_ns && !cx.leaving;
+        let timed = link.wants_hello() && now >= link.handshake.hello_due_at && !cx.leaving;
         if !timed && (!link.handshake.hello_owed || !self.may_reply(link_id, cx)) {
             return None;
         }
@@ -194,12 +194,12 @@ impl Membership {
             link.handshake.my_nonce = rng();
         }
         if timed {
-            link.handshake.hello_next_ns = now + link.handshake.hello_wait_ns;
+            link.handshake.hello_due_at = now + link.handshake.hello_wait_ns;
             link.handshake.hello_wait_ns =
                 (link.handshake.hello_wait_ns * 2).min(cx.t.hello_max_ns);
         }
         link.handshake.hello_owed = false;
-        link.handshake.replied_ns = now;
+        link.handshake.replied_at = now;
         link.handshake.echoed = link.handshake.peer_nonce;
         // The receiver's session may be unknown, so an introduction's signature is not bound to it.
         let auth = self.keys.as_ref().map(|ring| Auth {
@@ -242,7 +242,7 @@ impl Membership {
         let auth = self.keys.as_ref().map(|ring| Auth { ring, receiver });
         let mut w = FrameWriter::new(buf, &self.header(link.tx.next_seq, flags, cx), auth).ok()?;
         if plan.ack
-            && let Some(ack) = peer.window.ack(link.rx.delay_us(cx.now.mono_ns))
+            && let Some(ack) = peer.window.ack(link.rx.delay_us(cx.now.mono))
         {
             w.ack(&ack).ok()?;
         }

@@ -6,7 +6,7 @@
 
 use std::net::SocketAddr;
 
-use gabion_rule::RuleIdx;
+use gabion_rule::{ClusterTime, Monotonic, RuleIdx};
 use gabion_wire::{Ack, Origin, ReplayWindow, Status};
 
 use crate::context::Context;
@@ -34,10 +34,10 @@ pub(super) struct Handshake {
     /// Whether a hello is due in reply.
     pub(super) hello_owed: bool,
     /// When the next periodic hello is due, and the wait after that, which doubles.
-    pub(super) hello_next_ns: u64,
+    pub(super) hello_due_at: Monotonic,
     pub(super) hello_wait_ns: u64,
     /// When the last hello was sent.
-    pub(super) replied_ns: u64,
+    pub(super) replied_at: Monotonic,
     /// The bytes received from and sent to the address while it was unverified. Replies are capped
     /// at a multiple of the first, so that a spoofed source cannot use this member to amplify
     /// traffic.
@@ -48,9 +48,9 @@ pub(super) struct Handshake {
 }
 
 impl Handshake {
-    pub(super) fn new(now_ns: u64, t: &Tunables) -> Self {
+    pub(super) fn new(now: Monotonic, t: &Tunables) -> Self {
         Handshake {
-            hello_next_ns: now_ns,
+            hello_due_at: now,
             hello_wait_ns: t.hello_min_ns,
             ..Self::default()
         }
@@ -66,7 +66,7 @@ pub(super) struct Relaying {
     /// The members that the peer cannot reach, as node ids or address hashes. spec: link-12
     pub(super) unreached: Vec<u64>,
     /// When the peer announced them.
-    pub(super) unreached_ns: u64,
+    pub(super) unreached_at: Monotonic,
     /// The last keepalive listed unreachable peers, so an empty list must follow once.
     pub(super) announced_unreached: bool,
 }
@@ -139,7 +139,7 @@ pub(crate) struct Peer {
     /// Its nonce when it was verified. A different nonce may mean a different process.
     pub(super) nonce: Option<u64>,
     /// When the link last came up.
-    pub(super) since_ns: u64,
+    pub(super) since: Monotonic,
 }
 
 /// The latest evidence of whether a member runs at an address. A usage export uses it to tell a
@@ -147,8 +147,7 @@ pub(crate) struct Peer {
 /// derived order makes the later sign win. spec: use-15
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Presence {
-    /// In cluster time.
-    pub(crate) at_ns: u64,
+    pub(crate) at: ClusterTime,
     /// True for the announcement of a stop, and false for a hello.
     pub(crate) has_stopped: bool,
 }
@@ -156,7 +155,7 @@ pub(crate) struct Presence {
 impl Presence {
     pub(crate) fn running(cx: &Context) -> Presence {
         Presence {
-            at_ns: cx.now.cluster_ns,
+            at: cx.now.cluster,
             has_stopped: false,
         }
     }
@@ -176,7 +175,7 @@ pub(crate) struct Link {
     pub(super) addr: SocketAddr,
     /// Whether the address is in the peer set, rather than learnt from a hello.
     pub(super) configured: bool,
-    pub(super) created_ns: u64,
+    pub(super) created_at: Monotonic,
     /// The last verified session, which is kept while the link is down.
     pub(super) peer: Option<Peer>,
     /// Whether the verified peer has been heard within the timeout, and has not left since.
@@ -186,19 +185,19 @@ pub(crate) struct Link {
     /// Neither side lacks counts from before the link came up. spec: bnd-6
     pub(super) caught_up: bool,
     /// When updates were last known to pass both ways. spec: bnd-11
-    pub(super) reached_ns: u64,
+    pub(super) reached_at: Monotonic,
     /// This member has sent its leave message and sends nothing more.
     pub(super) left: bool,
     /// Another link leads to the same member, so this link is an unused *alias*.
     pub(super) alias_of: Option<usize>,
     /// When the last valid frame arrived.
-    pub(super) last_in_ns: u64,
+    pub(super) last_heard_at: Monotonic,
     /// The acks that this member owes to the peer.
     pub(super) rx: Rx,
     /// The frames that await the peer's ack, the next sequence number and the round-trip time.
     pub(super) tx: Tx,
     /// When the next keepalive is due.
-    pub(super) keepalive_next_ns: u64,
+    pub(super) keepalive_due_at: Monotonic,
     /// The factor on keepalive timeouts; above 1 when either side forwards in a large cluster.
     /// spec: dis-9
     pub(super) slow: u64,
@@ -219,7 +218,7 @@ impl Link {
         addr: SocketAddr,
         configured: bool,
         seq: u64,
-        now: u64,
+        now: Monotonic,
         t: &Tunables,
     ) -> Link {
         Link {
@@ -230,18 +229,18 @@ impl Link {
             sparse: false,
             addr,
             configured,
-            created_ns: now,
+            created_at: now,
             peer: None,
             up: false,
             confirmed: false,
             caught_up: false,
-            reached_ns: now,
+            reached_at: now,
             left: false,
             alias_of: None,
-            last_in_ns: now,
+            last_heard_at: now,
             rx: Rx::default(),
             tx: Tx::new(seq),
-            keepalive_next_ns: now,
+            keepalive_due_at: now,
             slow: 1,
             differences: Differences::default(),
             enforces: Vec::new(),
@@ -276,8 +275,8 @@ impl Link {
     }
 
     /// Whether nothing has arrived for 2.5 keepalive intervals, so that two keepalives are missing.
-    pub(crate) fn is_silent(&self, now_ns: u64, t: &Tunables) -> bool {
-        now_ns.saturating_sub(self.last_in_ns) > t.idle_heartbeat_ns * self.slow * 5 / 2
+    pub(crate) fn is_silent(&self, now: Monotonic, t: &Tunables) -> bool {
+        now.nanos_since(self.last_heard_at) > t.idle_heartbeat_ns * self.slow * 5 / 2
     }
 
     pub(crate) fn is_alias(&self) -> bool {
@@ -290,16 +289,16 @@ impl Link {
         self.left
     }
 
-    pub(crate) fn last_in_ns(&self) -> u64 {
-        self.last_in_ns
+    pub(crate) fn last_heard_at(&self) -> Monotonic {
+        self.last_heard_at
     }
 
     pub(crate) fn presence(&self) -> Presence {
         self.presence
     }
 
-    pub(crate) fn reached_ns(&self) -> u64 {
-        self.reached_ns
+    pub(crate) fn reached_at(&self) -> Monotonic {
+        self.reached_at
     }
 
     pub(crate) fn slow(&self) -> u64 {
@@ -338,8 +337,8 @@ impl Link {
         self.status.peer().is_some_and(|status| status.leaving)
     }
 
-    pub(crate) fn up_since_ns(&self) -> Option<u64> {
-        self.peer.as_ref().map(|peer| peer.since_ns)
+    pub(crate) fn up_since(&self) -> Option<Monotonic> {
+        self.peer.as_ref().map(|peer| peer.since)
     }
 
     /// Whether the peer is about to stop, or has already sent its leave message.
@@ -368,23 +367,23 @@ impl Link {
         self.caught_up = false;
     }
 
-    /// Updates the link's health, once a second. `acked_ns` is the time up to which the peer has
+    /// Updates the link's health, once a second. `acked_until` is the time up to which the peer has
     /// all of this member's updates, or `None` if the peer is unreachable.
     ///
     /// The link is caught up once it has been up for a keepalive interval and nothing is left to
     /// repair. It must also have no frame in flight whose loss would start another comparison of
     /// digests (`relists`).
-    pub(crate) fn review(&mut self, acked_ns: Option<u64>, repaired: bool, cx: &Context) {
+    pub(crate) fn review(&mut self, acked_until: Option<Monotonic>, repaired: bool, cx: &Context) {
         // Both directions must have worked, so the earlier of the two times counts.
-        self.reached_ns = acked_ns.map_or(self.reached_ns, |ns| ns.min(self.last_in_ns));
+        self.reached_at = acked_until.map_or(self.reached_at, |time| time.min(self.last_heard_at));
         let long = self
-            .up_since_ns()
-            .is_some_and(|ns| cx.now.mono_ns >= ns + cx.t.idle_heartbeat_ns);
+            .up_since()
+            .is_some_and(|since| cx.now.mono >= since + cx.t.idle_heartbeat_ns);
         self.caught_up |= self.up && long && repaired && !self.tx.relists();
     }
 
-    pub(crate) fn on_ack(&mut self, ack: &Ack, now_ns: u64) -> Acked {
-        let acked = self.tx.on_ack(ack, now_ns);
+    pub(crate) fn on_ack(&mut self, ack: &Ack, now: Monotonic) -> Acked {
+        let acked = self.tx.on_ack(ack, now);
         // An ack is not `ours` if it may be meant for an earlier process at this address.
         self.confirmed |= acked.ours;
         acked
@@ -392,39 +391,39 @@ impl Link {
 
     /// Records a frame that was just written. `plan` is its content, and `carried` is what must be
     /// sent again if the frame is lost.
-    pub(crate) fn sent(&mut self, plan: &Plan, carried: Carried, now_ns: u64) {
+    pub(crate) fn sent(&mut self, plan: &Plan, carried: Carried, now: Monotonic) {
         if plan.ack {
             self.rx.acked();
         }
-        self.tx.sent(now_ns, plan.wants_ack(), carried);
+        self.tx.sent(now, plan.wants_ack(), carried);
         self.left |= plan.leave;
     }
 
     /// When a hello, a keepalive, an ack or a timeout is next due.
-    pub(crate) fn deadline_ns(&self, cx: &Context) -> u64 {
-        let now = cx.now.mono_ns;
+    pub(crate) fn deadline(&self, cx: &Context) -> Monotonic {
+        let now = cx.now.mono;
         let hello = &self.handshake;
-        let mut soonest = u64::MAX;
+        let mut soonest = Monotonic::MAX;
         if hello.hello_owed {
-            soonest = now.max(hello.replied_ns + REPLY_GAP_NS);
+            soonest = now.max(hello.replied_at + REPLY_GAP_NS);
         }
         if self.wants_hello() && !cx.leaving {
-            soonest = soonest.min(hello.hello_next_ns);
+            soonest = soonest.min(hello.hello_due_at);
         }
         if self.up {
             // A member that is leaving sends its last frames at once.
-            let keepalive_ns = if cx.leaving {
+            let keepalive_at = if cx.leaving {
                 now
             } else {
-                self.keepalive_next_ns
+                self.keepalive_due_at
             };
             soonest = soonest
-                .min(self.last_in_ns + cx.t.peer_timeout_ns * self.slow)
-                .min(keepalive_ns)
-                .min(self.rx.deadline_ns().unwrap_or(u64::MAX))
-                .min(self.tx.deadline_ns(&cx.t).unwrap_or(u64::MAX));
+                .min(self.last_heard_at + cx.t.peer_timeout_ns * self.slow)
+                .min(keepalive_at)
+                .min(self.rx.deadline().unwrap_or(Monotonic::MAX))
+                .min(self.tx.deadline(&cx.t).unwrap_or(Monotonic::MAX));
         } else if !self.configured {
-            soonest = soonest.min(self.last_in_ns + PROVISIONAL_LIFE_NS);
+            soonest = soonest.min(self.last_heard_at + PROVISIONAL_LIFE_NS);
         }
         soonest
     }
@@ -472,9 +471,12 @@ impl Link {
 
     /// Whether the peer has acknowledged a frame, or the link came up, within the last 2.5
     /// keepalive intervals plus the longest retransmission timeout.
-    pub(crate) fn hears_us(&self, now_ns: u64, t: &Tunables) -> bool {
-        let since = self.tx.acked_at_ns.max(self.up_since_ns().unwrap_or(0));
-        now_ns.saturating_sub(since) < t.idle_heartbeat_ns * self.slow * 5 / 2 + t.rto_max_ns
+    pub(crate) fn hears_us(&self, now: Monotonic, t: &Tunables) -> bool {
+        let since = self
+            .tx
+            .acked_at
+            .max(self.up_since().unwrap_or(Monotonic::ZERO));
+        now.nanos_since(since) < t.idle_heartbeat_ns * self.slow * 5 / 2 + t.rto_max_ns
     }
 
     /// Whether to send periodic hellos: a configured peer is down or has not verified this session.

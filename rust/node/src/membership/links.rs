@@ -159,6 +159,8 @@ impl Links {
 
 #[cfg(test)]
 mod tests {
+    use gabion_rule::Monotonic;
+
     use super::*;
 
     fn addr(port: u16) -> SocketAddr {
@@ -170,7 +172,7 @@ mod tests {
             addr(port),
             true,
             links.unused_seq(),
-            0,
+            Monotonic::ZERO,
             &crate::Tunables::default(),
         ))
     }
@@ -185,14 +187,15 @@ mod tests {
             has_left: false,
             window: gabion_wire::ReplayWindow::new(8, session),
             nonce: None,
-            since_ns: 0,
+            since: Monotonic::ZERO,
         })
     }
 
     #[test]
     fn a_proven_session_is_found_from_any_address_until_it_is_replaced_or_removed() {
         let mut links = Links::new(0);
-        let (first, second) = (add(&mut links, 1), add(&mut links, 2));
+        let first = add(&mut links, 1);
+        let second = add(&mut links, 2);
         let header = |session| Header::new(1, 7, 8, session);
         links.set_peer(second, peer(1));
         assert_eq!(links.find(addr(1), &header(1)), Some(second));
@@ -206,7 +209,8 @@ mod tests {
     #[test]
     fn sending_passes_the_turn_and_uses_up_sequence_numbers() {
         let mut links = Links::new(10);
-        let (first, second) = (add(&mut links, 1), add(&mut links, 2));
+        let first = add(&mut links, 1);
+        let second = add(&mut links, 2);
         links.get_mut(first).unwrap().tx.next_seq += 5;
         links.pass_turn(first, false);
         assert_eq!((links.turn(), links.unused_seq()), (second, 16));

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use gabion_rule::Monotonic;
 use gabion_wire::{Header, Hello, Origin, ReplayWindow, WireError};
 
 use crate::api::{Effect, Note};
@@ -29,7 +30,7 @@ impl Membership {
     /// Applies a new peer set, adding and removing links.
     pub(crate) fn on_peers(&mut self, set: &[SocketAddr], cx: &mut Context) {
         cx.due.invalidate();
-        self.allowlist.set_peers(set, cx.now.mono_ns);
+        self.allowlist.set_peers(set, cx.now.mono);
         let mut wanted: Vec<SocketAddr> = set.iter().map(|a| canonical(*a)).collect();
         wanted.sort_unstable();
         wanted.dedup();
@@ -66,7 +67,7 @@ impl Membership {
     fn add_link(&mut self, addr: SocketAddr, configured: bool, cx: &mut Context) -> usize {
         // Start above every number used, so a peer that remembers this session sees no replays.
         let seq = self.links.unused_seq();
-        let link = Link::new(addr, configured, seq, cx.now.mono_ns, &cx.t);
+        let link = Link::new(addr, configured, seq, cx.now.mono, &cx.t);
         cx.due.invalidate();
         let link_id = self.links.insert(link);
         self.events.push_back((link_id, LinkEvent::Added));
@@ -76,7 +77,7 @@ impl Membership {
     pub(super) fn remove_link(&mut self, link_id: usize, cx: &mut Context) {
         // Discovery can drop a crashed member before its link has timed out.
         let link = self.links.get(link_id);
-        if link.is_some_and(|link| link.is_silent(cx.now.mono_ns, &cx.t)) {
+        if link.is_some_and(|link| link.is_silent(cx.now.mono, &cx.t)) {
             self.note_vanished(link_id);
         }
         self.link_down(link_id, cx);
@@ -88,7 +89,7 @@ impl Membership {
 
     /// Reactivates the links that were unused because `link_id` led to the same member.
     fn free_aliases(&mut self, link_id: usize, cx: &Context) {
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         let seq = self.links.unused_seq();
         for link in self
             .links
@@ -98,7 +99,7 @@ impl Membership {
             link.alias_of = None;
             // The peer has seen the other link's numbers, so this link continues above them.
             link.tx.next_seq = seq;
-            link.handshake.hello_next_ns = now;
+            link.handshake.hello_due_at = now;
         }
     }
 
@@ -127,7 +128,7 @@ impl Membership {
     ) {
         cx.stats.hellos_in += 1;
         cx.due.invalidate();
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         // The echo may match another link's nonce, if the peer replies from another address.
         let proven = self
             .links
@@ -153,7 +154,7 @@ impl Membership {
             // echo the peer's. An echo may be lost, so also reply, at most every 50 ms, until the
             // peer acknowledges a frame.
             let first = !known || link.handshake.echoed != Some(hello.nonce);
-            let again = !link.confirmed && now >= link.handshake.replied_ns + cx.t.hello_min_ns / 2;
+            let again = !link.confirmed && now >= link.handshake.replied_at + cx.t.hello_min_ns / 2;
             if proven.is_none() || first || again {
                 link.handshake.hello_owed = true;
             }
@@ -181,7 +182,7 @@ impl Membership {
         for link in self.links.iter_mut() {
             if link.id == link_id || link.alias_of == Some(link_id) {
                 link.presence = Presence {
-                    at_ns: cx.now.cluster_ns,
+                    at: cx.now.cluster,
                     has_stopped: true,
                 };
             }
@@ -190,7 +191,7 @@ impl Membership {
 
     /// Installs a newly verified session on a link.
     fn prove(&mut self, link_id: usize, name: Origin, session: u32, cx: &mut Context) {
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         // The link has this session already, so only the nonce can be new.
         if let Some(link) = self.links.get(link_id)
             && link.is_peer(name.node, name.incarnation, session)
@@ -227,7 +228,7 @@ impl Membership {
             origin: name,
             session,
             window: ReplayWindow::new(name.incarnation, session),
-            since_ns: now,
+            since: now,
             has_left: false,
         };
         // Nothing that was known of the previous peer applies to the new one.
@@ -316,11 +317,11 @@ impl Membership {
 
     /// Records a valid frame from the verified peer, and brings the link up if it was down.
     pub(super) fn heard(&mut self, link_id: usize, cx: &mut Context) {
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         let Some(link) = self.links.get_mut(link_id) else {
             return;
         };
-        link.last_in_ns = now;
+        link.last_heard_at = now;
         if link.up {
             return;
         }
@@ -330,16 +331,16 @@ impl Membership {
         link.status.resend();
         link.caught_up = false;
         link.handshake.hello_wait_ns = cx.t.hello_min_ns;
-        link.handshake.hello_next_ns = now + cx.t.hello_min_ns;
+        link.handshake.hello_due_at = now + cx.t.hello_min_ns;
         let addr = link.addr;
         let Some(name) = link.origin() else {
             return;
         };
         // In a large cluster, keepalives may be `slow` intervals apart. The link id then spreads
         // the links' keepalives evenly over that period.
-        link.keepalive_next_ns = now + cx.t.idle_heartbeat_ns * (1 + link_id as u64 % link.slow);
+        link.keepalive_due_at = now + cx.t.idle_heartbeat_ns * (1 + link_id as u64 % link.slow);
         if let Some(peer) = link.peer.as_mut() {
-            peer.since_ns = now;
+            peer.since = now;
         }
         self.count_peers(cx);
         cx.effect(Effect::PeerUp {
@@ -371,13 +372,13 @@ impl Membership {
             && let Some(origin) = link.origin()
             && self.vanished.len() < MAX_PEERS
         {
-            self.vanished.insert(origin.incarnation, link.last_in_ns);
+            self.vanished.insert(origin.incarnation, link.last_heard_at);
         }
     }
 
     /// The incarnations that have gone without a leave message since the last call, each with the
-    /// monotonic time of its last frame.
-    pub(crate) fn take_vanished(&mut self) -> BTreeMap<u64, u64> {
+    /// time of its last frame.
+    pub(crate) fn take_vanished(&mut self) -> BTreeMap<u64, Monotonic> {
         std::mem::take(&mut self.vanished)
     }
 
@@ -392,8 +393,10 @@ impl Membership {
         let Some(link) = self.links.get_mut(link_id) else {
             return false;
         };
-        let now = cx.now.mono_ns;
-        if link.handshake.replied_ns > 0 && now < link.handshake.replied_ns + REPLY_GAP_NS {
+        let now = cx.now.mono;
+        if link.handshake.replied_at > Monotonic::ZERO
+            && now < link.handshake.replied_at + REPLY_GAP_NS
+        {
             return false;
         }
         if link.up {
@@ -411,14 +414,14 @@ impl Membership {
 
     /// Runs the timers of due links: silent peers, expired provisional links and lost frames.
     pub(crate) fn links_on_time(&mut self, cx: &mut Context) {
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         let mut from = 0;
         while let Some(link_id) = cx.due.next(from, self.links.len(), now) {
             from = link_id + 1;
             let Some(link) = self.links.get_mut(link_id) else {
                 continue;
             };
-            let silent = now.saturating_sub(link.last_in_ns);
+            let silent = now.nanos_since(link.last_heard_at);
             let has_timed_out = link.up && silent >= cx.t.peer_timeout_ns * link.slow;
             if !link.configured && (!link.up || has_timed_out) && silent >= PROVISIONAL_LIFE_NS {
                 self.remove_link(link_id, cx);
@@ -439,11 +442,11 @@ impl Membership {
 
     /// Whether a peer has been up for 2 s, and was heard in the last 2 s.
     pub(super) fn is_settled(link: &Link, cx: &Context) -> bool {
-        let now = cx.now.mono_ns;
-        let since = link.up_since_ns().unwrap_or(now);
+        let now = cx.now.mono;
+        let since = link.up_since().unwrap_or(now);
         link.up
-            && now.saturating_sub(link.last_in_ns) < DUPLICATE_AFTER_NS
-            && now.saturating_sub(since) >= DUPLICATE_AFTER_NS
+            && now.nanos_since(link.last_heard_at) < DUPLICATE_AFTER_NS
+            && now.nanos_since(since) >= DUPLICATE_AFTER_NS
     }
 
     /// Warns about live members that share a node id. Their incarnations differ, so both are
@@ -475,7 +478,7 @@ impl Membership {
         link.confirmed = false;
         // Replication must know from where in its log of counts frames were unacknowledged.
         let in_flight = link.tx.oldest_range();
-        link.handshake.hello_next_ns = cx.now.mono_ns;
+        link.handshake.hello_due_at = cx.now.mono;
         link.handshake.hello_wait_ns = cx.t.hello_min_ns;
         link.tx.forget();
         // Whether the peer's keepalives are infrequent is learnt again from its next frame.

@@ -8,6 +8,7 @@
 //! four consecutive timeouts. The timeouts need 0.9 s after an unacknowledged update, and are
 //! announced at once. The relay stops 4 s after the last announcement.
 
+use gabion_rule::Monotonic;
 use gabion_wire::{Heard, Origin};
 
 use crate::api::Note;
@@ -31,26 +32,26 @@ fn refers_to(link: &Link, name: u64) -> bool {
 }
 
 /// Whether a link's peer has recently announced peers that it cannot reach.
-fn has_announced(link: &Link, now_ns: u64) -> bool {
+fn has_announced(link: &Link, now: Monotonic) -> bool {
     link.up
         && !link.relaying.unreached.is_empty()
-        && now_ns < link.relaying.unreached_ns + ANNOUNCED_FOR_NS
+        && now < link.relaying.unreached_at + ANNOUNCED_FOR_NS
 }
 
 /// Whether a link's peer has recently announced that it cannot reach the peer of `other`.
-fn cannot_reach(link: &Link, other: &Link, now_ns: u64) -> bool {
+fn cannot_reach(link: &Link, other: &Link, now: Monotonic) -> bool {
     let mut names = link.relaying.unreached.iter();
-    has_announced(link, now_ns) && names.any(|name| refers_to(other, *name))
+    has_announced(link, now) && names.any(|name| refers_to(other, *name))
 }
 
 impl Membership {
     /// The configured peers with which this member lacks two-way contact. A peer that has never
     /// answered has no known node id, and is named by a hash of its address.
     fn unreached(&self, cx: &Context) -> Vec<u64> {
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         self.links
             .primary()
-            .filter(|link| link.configured && now >= link.created_ns + UNREACHED_AFTER_NS)
+            .filter(|link| link.configured && now >= link.created_at + UNREACHED_AFTER_NS)
             .filter(|link| {
                 let timed_out = link.tx.time_outs() >= UNREACHED_TIME_OUTS;
                 !link.up || timed_out || !link.hears_us(now, &cx.t)
@@ -71,11 +72,11 @@ impl Membership {
         let has_new = unreached.iter().any(|n| !self.relays.unreached.contains(n));
         self.relays.unreached = unreached;
         if has_new {
-            let now = cx.now.mono_ns;
+            let now = cx.now.mono;
             // The keepalives become due now, so the cached deadlines of links are out of date.
             cx.due.invalidate();
             for link in self.links.iter_mut().filter(|link| link.up) {
-                link.keepalive_next_ns = now;
+                link.keepalive_due_at = now;
             }
         }
     }
@@ -83,7 +84,7 @@ impl Membership {
     /// Whether a member with a lower node id reaches both ends, and so relays instead. It is
     /// assumed to reach them unless it or the origin has announced otherwise.
     fn has_lower_relay(&self, origin: &Link, target: &Link, cx: &Context) -> bool {
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         self.links
             .iter()
             .filter(|link| link.up && link.hears_us(now, &cx.t))
@@ -98,7 +99,7 @@ impl Membership {
 
     /// Recomputes which origins this member relays to each peer.
     pub(crate) fn choose_relays(&mut self, cx: &mut Context) {
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         let any_announced = self.links.iter().any(|link| has_announced(link, now));
         let relaying = self
             .links
@@ -145,10 +146,10 @@ impl Membership {
     /// Warns about peers that are heard but do not acknowledge this member's frames, or that are
     /// heard only through a relay.
     pub(crate) fn find_one_way(&mut self, cx: &mut Context) {
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         for link in self.links.iter().filter(|link| link.up && link.configured) {
             // A peer that has died sends no acks either, and is up until its timeout.
-            let is_heard = now < link.last_in_ns + 2 * SECOND;
+            let is_heard = now < link.last_heard_at + 2 * SECOND;
             if is_heard && (!link.hears_us(now, &cx.t) || link.depends_on_relay()) {
                 cx.note(Note::OneWay { addr: link.addr });
             }
@@ -158,12 +159,12 @@ impl Membership {
     /// Handles a peer's list of members. Only a list that is marked `silent` is used: it names the
     /// members that the peer cannot reach.
     pub(crate) fn on_heard(&mut self, link_id: usize, heard: &Heard<'_>, cx: &mut Context) {
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         if heard.silent
             && let Some(link) = self.links.get_mut(link_id)
         {
             link.relaying.unreached = heard.ids.take(MAX_UNREACHED).collect();
-            link.relaying.unreached_ns = now;
+            link.relaying.unreached_at = now;
         }
         self.choose_relays(cx);
     }

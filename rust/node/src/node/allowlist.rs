@@ -12,7 +12,7 @@ impl Node {
     /// Sets the hosts that are accepted beside those of the peer set: this member's own, and the
     /// further addresses of its peers. An IPv4 address must not be in its mapped form.
     pub fn set_other_hosts(&mut self, hosts: &BTreeSet<IpAddr>, now: Now) {
-        self.membership.allowlist.set_others(hosts, now.mono_ns);
+        self.membership.allowlist.set_others(hosts, now.mono);
     }
 
     /// Goes on accepting a host that an earlier node of this member had listed.
@@ -22,7 +22,7 @@ impl Node {
 
     /// The hosts that have left the list, and are still accepted.
     pub fn former_peers(&self, now: Now) -> Vec<FormerPeer> {
-        self.membership.allowlist.former(now.mono_ns).collect()
+        self.membership.allowlist.former(now.mono).collect()
     }
 
     /// The addresses whose frames were ignored in the last minute, because they are not listed.
@@ -30,7 +30,7 @@ impl Node {
         if self.is_signed() {
             return Vec::new();
         }
-        self.membership.allowlist.ignored(now.mono_ns).collect()
+        self.membership.allowlist.ignored(now.mono).collect()
     }
 
     /// Whether gossip has a key, which takes the place of the allowlist.

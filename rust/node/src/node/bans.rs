@@ -12,13 +12,12 @@ use gabion_rule::manual::Manual;
 use gabion_wire::{ManualEntry, origin_weight};
 
 use crate::denials::{ban_of, ban_tombstone};
-use crate::limits::{MAX_DENIED_KEYS, MS};
+use crate::limits::MAX_DENIED_KEYS;
 use crate::node::Node;
 
 impl Node {
     /// Replicates a key's ban, or its *lifting*, which ends a ban early and is a ban of length 0.
-    pub fn publish_ban(&mut self, subject: (Scope, Key), ban: Dated) {
-        let (scope, key) = subject;
+    pub fn publish_ban(&mut self, scope: Scope, key: Key, ban: Dated) {
         let tombstones = self.registers.tombstones();
         // The key's stored ban, if any. Its word is in the field `forgiven`.
         let known = tombstones.resets(key, scope.0, 0).next();
@@ -82,7 +81,7 @@ impl Node {
 
     /// Merges manual bans and exemptions, such as those of a state file.
     pub fn merge_manual(&mut self, entries: Vec<ManualEntry>) {
-        let now_ms = self.cx.now.cluster_ns / MS;
+        let now_ms = self.cx.now.cluster.as_millis();
         for entry in entries {
             let merged = self.registers.merge_manual(entry, now_ms);
             self.merged(merged);
@@ -98,7 +97,7 @@ impl Node {
     /// beat every later command. The entries are merged so that they are not sent back to that
     /// peer.
     pub(super) fn on_manual(&mut self, link_id: usize, mut entries: Vec<ManualEntry>) {
-        let now_ms = self.cx.now.cluster_ns / MS;
+        let now_ms = self.cx.now.cluster.as_millis();
         entries.retain(|ManualEntry { manual, .. }| manual.term.credible(now_ms) == manual.term);
         self.merge_without_echo(link_id, |node| node.merge_manual(entries));
     }

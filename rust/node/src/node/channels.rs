@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{Key, Monotonic, RuleIdx};
 use gabion_wire::{Message, Origin, Segment, origin_weight};
 
 use crate::api::Now;
@@ -41,8 +41,10 @@ pub(super) struct Channels {
 }
 
 impl Channels {
-    pub(super) fn due_ns(&self, link_id: usize) -> u64 {
-        self.by_link.get(&link_id).map_or(u64::MAX, Channel::due_ns)
+    pub(super) fn due_at(&self, link_id: usize) -> Monotonic {
+        self.by_link
+            .get(&link_id)
+            .map_or(Monotonic::MAX, Channel::due_at)
     }
 
     /// Whether a link's channel has given up on its peer; `None` if it has none.
@@ -51,9 +53,9 @@ impl Channels {
     }
 
     /// Whether a message on a link's channel should have been acknowledged by now.
-    pub(super) fn is_overdue(&self, link_id: usize, now_ns: u64) -> bool {
+    pub(super) fn is_overdue(&self, link_id: usize, now: Monotonic) -> bool {
         let channel = self.by_link.get(&link_id);
-        channel.is_some_and(|channel| channel.is_overdue(now_ns))
+        channel.is_some_and(|channel| channel.is_overdue(now))
     }
 
     /// Closes a link's channel, if it has one, and returns the member that it led to.
@@ -113,7 +115,7 @@ impl Node {
     /// Whether a peer with exact rules has neither answered yet nor been given up on. A new node
     /// also waits for its peers' statuses, which say whether they have such rules. spec: exa-3
     pub fn is_opening_channels(&self) -> bool {
-        let is_new = self.cx.now.mono_ns.saturating_sub(self.started_ns) < WARM_CONNECT_NS;
+        let is_new = self.cx.now.mono.nanos_since(self.started_at) < WARM_CONNECT_NS;
         let mut channels = self.channels.by_link.values();
         let mut links = self.membership.links().iter();
         channels.any(|channel| !channel.is_open() && !channel.is_silent)
@@ -151,7 +153,7 @@ impl Node {
                     .deferred
                     .push_back((self.replication.log_head(), out.message));
             } else {
-                channel.push(out.message, self.cx.now.mono_ns);
+                channel.push(out.message, self.cx.now.mono);
             }
             self.touch(link_id);
         }
@@ -190,11 +192,11 @@ impl Node {
                 && position <= acked
             {
                 channel.deferred.pop_front();
-                channel.push(message, self.cx.now.mono_ns);
+                channel.push(message, self.cx.now.mono);
             }
             waiting |= !channel.deferred.is_empty();
             if prompt && !channel.deferred.is_empty() {
-                channel.push(Message::Ping, self.cx.now.mono_ns);
+                channel.push(Message::Ping, self.cx.now.mono);
             }
             changed.push(*link_id);
         }
@@ -234,8 +236,8 @@ const SUSPECT_NS: u64 = 10 * SECOND;
 fn has_settled(link: &Link, now: Now) -> bool {
     link.is_up()
         && link
-            .up_since_ns()
-            .is_some_and(|since_ns| now.mono_ns > since_ns + SETTLE_NS)
+            .up_since()
+            .is_some_and(|since| now.mono > since + SETTLE_NS)
 }
 
 impl Node {
@@ -333,7 +335,7 @@ impl Node {
     fn channel(&mut self, link_id: usize) -> Option<(&mut Channel, Env<'_>)> {
         let channel = self.channels.by_link.get_mut(&link_id)?;
         let env = Env {
-            now_ns: self.cx.now.mono_ns,
+            now: self.cx.now.mono,
             round_trip_ns: self.membership.links().get(link_id)?.tx().srtt_ns,
             generation: &mut self.channels.generation,
             events: &mut self.channels.events,
@@ -350,7 +352,7 @@ impl Node {
     pub fn exact_status(&self, ownership: &Ownership, now: Now) -> ExactStatus {
         let roster = ownership.roster();
         let is_cut_off = self.may_be_partitioned(now);
-        let is_changing = !roster.is_agreed() && now.mono_ns > ownership.changed_ns() + SETTLE_NS;
+        let is_changing = !roster.is_agreed() && now.mono > ownership.changed_at() + SETTLE_NS;
         let peers = self.staying_links().filter(|link| has_settled(link, now));
         let peers =
             Vec::from_iter(peers.filter_map(|link| Some((link, origin_weight(link.origin()?)))));
@@ -423,7 +425,7 @@ impl Node {
             }
             None => {
                 let was_heard = link.is_configured() && link.origin().is_some();
-                was_heard && now.mono_ns < link.last_in_ns() + SUSPECT_NS
+                was_heard && now.mono < link.last_heard_at() + SUSPECT_NS
             }
         }
     }

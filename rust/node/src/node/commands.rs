@@ -25,7 +25,7 @@ impl Node {
     // spec: ord-3
     pub fn raise_generation(&mut self, limiter: u64, now: Now) -> Result<u32, ControlError> {
         self.advance_to(now);
-        let seconds = u32::try_from(now.cluster_ns / 1_000_000_000).unwrap_or(u32::MAX);
+        let seconds = u32::try_from(now.cluster.as_secs()).unwrap_or(u32::MAX);
         let generation = self.registers.next_generation(limiter, seconds)?;
         let merged = self.registers.merge_generation(GenerationEntry {
             limiter,
@@ -50,9 +50,7 @@ impl Node {
         now: Now,
     ) -> Result<(), ControlError> {
         self.advance_to(now);
-        let version = self
-            .registers
-            .next_version(flag, now.cluster_ns / 1_000_000)?;
+        let version = self.registers.next_version(flag, now.cluster.as_millis())?;
         let merged = self.registers.merge_flag(FlagEntry {
             flag,
             version,
@@ -261,7 +259,7 @@ impl Node {
         Counter {
             limiter,
             key,
-            now_ns: self.cx.now.cluster_ns,
+            now: self.cx.now.cluster,
             cells: &self.cx.cells,
             limiters: &self.cx.limiters,
             tombstones: self.registers.tombstones(),

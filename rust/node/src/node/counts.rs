@@ -6,13 +6,14 @@
 
 use std::cmp::Ordering;
 
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, RuleIdx};
 use gabion_wire::{Origin, Row, Rows, Scope, Spread};
 
 use crate::api::{Input, Now};
 use crate::interval::{Interval, Record, hits_between};
 use crate::membership::link::Link;
 use crate::node::Node;
+use crate::repair::Subject;
 use crate::store::Refused;
 use crate::store::origins::{NO_ORIGIN, OriginIdx};
 
@@ -96,7 +97,7 @@ impl Node {
         // A section without an origin has its sender's own rows. A sender names itself only for
         // rows that it has deferred, and it may then be holding back more.
         if scope.origin == Some(peer) {
-            self.replication.deferred.note_arrival(self.cx.now.mono_ns);
+            self.replication.deferred.note_arrival(self.cx.now.mono);
         }
         let origin = scope.origin.unwrap_or(peer);
         let before = self.cx.stats.rows_raised;
@@ -104,7 +105,11 @@ impl Node {
         let raised = self.cx.stats.rows_raised - before;
         self.repair.repair_progressed(
             link_id,
-            (limiter, scope.epoch, origin),
+            Subject {
+                limiter,
+                epoch: scope.epoch,
+                origin,
+            },
             raised,
             &self.membership,
             &self.cx,
@@ -204,7 +209,7 @@ impl Node {
     /// random peers. A member does this even if it sends its own rows to every peer, so that
     /// members with different settings interoperate. spec: dis-1, dis-12, dis-13
     pub(super) fn on_spread(&mut self, link_id: usize, spread: &Spread<'_>) {
-        let now = self.cx.now.mono_ns;
+        let now = self.cx.now.mono;
         let rows = spread.rows().count() as u64;
         self.cx.stats.rows_in += rows;
         let Some(limiter) = self.cx.accept_scope(spread.limiter, spread.epoch, rows) else {
@@ -387,12 +392,17 @@ impl Node {
     }
 
     /// This incarnation's hits of a key in an interval, and the time of the first.
-    pub fn own_hits(&self, limiter: RuleIdx, key: Key, interval: Interval) -> Option<(u32, u64)> {
+    pub fn own_hits(
+        &self,
+        limiter: RuleIdx,
+        key: Key,
+        interval: Interval,
+    ) -> Option<(u32, ClusterTime)> {
         match interval.decode(
             interval.epoch(),
             self.own_count(limiter, key, interval.epoch()),
         ) {
-            Record::Hits { hits, first_ns } if hits > 0 => Some((hits, first_ns)),
+            Record::Hits { hits, first_at } if hits > 0 => Some((hits, first_at)),
             _ => None,
         }
     }
@@ -418,7 +428,7 @@ impl Node {
     /// tokens in the `current` interval.
     pub fn reconsider(&mut self, limiter: RuleIdx, key: Key, current: Interval, used: u64) {
         for back in 0..=WAITING_INTERVALS {
-            let interval = current.at(current.start_ns.saturating_sub(back * current.width_ns));
+            let interval = current.at(current.start.saturating_sub(back * current.width_ns));
             if let Some(group) = self.cx.cells.group_at(limiter, interval.epoch())
                 && let Some(id) = self.cx.cells.find(group, key)
             {
@@ -480,7 +490,7 @@ impl Node {
     /// Records `hits` for rate measurement. `jump` is the largest increase of one count.
     /// spec: bnd-5
     fn note_flow(&mut self, limiter: RuleIdx, origin: OriginIdx, hits: u64, jump: u32) {
-        let now = self.cx.now.mono_ns;
+        let now = self.cx.now.mono;
         let pause = self.cx.t.heartbeat_ns;
         self.flows.note(limiter, origin, now, hits, jump, pause);
     }

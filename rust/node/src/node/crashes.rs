@@ -11,7 +11,6 @@ use std::ops::RangeInclusive;
 use gabion_rule::{Key, flag_name};
 use gabion_wire::FormerKey;
 
-use crate::limits::SECOND;
 use crate::node::Node;
 
 /// Stands in place of a lookup's name in every note about a time whose hits may be missing.
@@ -56,7 +55,7 @@ impl Node {
         let known = self.former_key(id).and_then(Crash::decode);
         // The later end wins a merge, and this note must replace one that was withdrawn.
         let after_known_s = known.map_or(0, |known| known.until_s + 1);
-        let until_s = after_known_s.max(self.cx.now.cluster_ns / SECOND);
+        let until_s = after_known_s.max(self.cx.now.cluster.as_secs());
         self.store_crash(Crash {
             id,
             from_s: from_s.min(until_s),
@@ -73,9 +72,9 @@ impl Node {
     /// Call it regularly.
     pub fn review_crashes(&mut self) {
         let now = self.cx.now;
-        for (incarnation, heard_ns) in self.membership.take_vanished() {
-            let silent_ns = now.mono_ns.saturating_sub(heard_ns);
-            let heard_s = now.cluster_ns.saturating_sub(silent_ns) / SECOND;
+        for (incarnation, heard_at) in self.membership.take_vanished() {
+            let silent_ns = now.mono.nanos_since(heard_at);
+            let heard_s = now.cluster.saturating_sub(silent_ns).as_secs();
             self.note_crash(incarnation, heard_s.saturating_sub(UNSENT_S));
         }
         let mut intact = Vec::new();
@@ -88,8 +87,8 @@ impl Node {
                 .and_then(|origin| self.open_crash(origin.incarnation));
             // This link may only be slower to time out than that of the member which wrote the
             // note.
-            let silent_ns = now.mono_ns.saturating_sub(link.last_in_ns());
-            let heard_s = now.cluster_ns.saturating_sub(silent_ns) / SECOND;
+            let silent_ns = now.mono.nanos_since(link.last_heard_at());
+            let heard_s = now.cluster.saturating_sub(silent_ns).as_secs();
             intact.extend(crash.filter(|crash| heard_s > crash.until_s));
         }
         for crash in intact {
@@ -114,7 +113,7 @@ impl Node {
     }
 
     fn store_crash(&mut self, crash: Crash) {
-        let now_s = self.cx.now.cluster_ns / SECOND;
+        let now_s = self.cx.now.cluster.as_secs();
         // A note that expired before the note which it replaces would let that come back.
         let replaced_s = self.former_key(crash.id).map_or(0, |note| note.until_s);
         self.merge_former_keys(vec![FormerKey {

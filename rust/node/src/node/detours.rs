@@ -48,16 +48,16 @@ impl Node {
         let is_unanswered = self.is_unanswered(link);
         let turn = link.detour.turn.wrapping_add(usize::from(is_unanswered));
         let relay = relays[turn % relays.len()];
-        let now_ns = self.cx.now.mono_ns;
+        let now = self.cx.now.mono;
         // The envelope also says for how long this member wants copies in return. If an ack is
         // overdue, the peer's frames may be the ones that are lost.
-        let owes_ack = self.channels.is_overdue(link_id, now_ns);
+        let owes_ack = self.channels.is_overdue(link_id, now);
         for (piece, bytes) in pieces(frame) {
             let envelope = Envelope {
                 node: link.node().unwrap_or(0),
                 address_hash: address_hash(link.addr()),
                 is_forwarded: false,
-                copies_for_ms: link.copies_wanted_ms(owes_ack, now_ns, &self.cx.t),
+                copies_for_ms: link.copies_wanted_ms(owes_ack, now, &self.cx.t),
                 piece,
                 bytes: bytes.to_vec(),
             };
@@ -120,7 +120,7 @@ impl Node {
             return;
         };
         link.detour
-            .on_copies_wanted(envelope.copies_for_ms, self.cx.now.mono_ns);
+            .on_copies_wanted(envelope.copies_for_ms, self.cx.now.mono);
         let addr = link.addr();
         if let Some(frame) = link.detour.assemble(envelope.piece, envelope.bytes) {
             // Most copies are duplicates, which is no reason to count a dropped frame.
@@ -150,13 +150,13 @@ impl Node {
             return false;
         }
         // A detour is in use while either end is known to miss the other's direct frames.
-        link.detour.is_in_use(self.cx.now.mono_ns) || self.is_unanswered(link)
+        link.detour.is_in_use(self.cx.now.mono) || self.is_unanswered(link)
     }
 
     /// Whether a channel's ack, a keepalive or the answer to a hello is overdue.
     fn is_unanswered(&self, link: &Link) -> bool {
-        let now_ns = self.cx.now.mono_ns;
-        self.channels.is_overdue(link.id(), now_ns) || link.is_overdue(now_ns, &self.cx.t)
+        let now = self.cx.now.mono;
+        self.channels.is_overdue(link.id(), now) || link.is_overdue(now, &self.cx.t)
     }
 
     /// Whether envelopes can be sent on a link.

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use gabion_admit::period::Priority;
 use gabion_rule::limits::MAX_WINDOW_NS;
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, RuleIdx};
 use gabion_wire::FormerKey;
 
 use crate::api::{Count, Input, Now};
@@ -99,9 +99,9 @@ fn id_of(addr: SocketAddr) -> Key {
 
 /// The inverse of [`Node::register_of`].
 fn presence_in(register: &FormerKey) -> Option<Presence> {
-    let (at_ns, rest) = register.sealed.split_first_chunk()?;
+    let (at, rest) = register.sealed.split_first_chunk()?;
     Some(Presence {
-        at_ns: u64::from_be_bytes(*at_ns),
+        at: ClusterTime::from_nanos(u64::from_be_bytes(*at)),
         has_stopped: rest.first() == Some(&1),
     })
 }
@@ -154,12 +154,12 @@ impl Node {
             standing: self.standing_of(link, now),
             is_listed: link.is_configured(),
             is_up: link.is_up(),
-            silent_ns: now.mono_ns.saturating_sub(link.last_in_ns()),
+            silent_ns: now.mono.nanos_since(link.last_heard_at()),
         })
     }
 
     fn standing_of(&self, link: &Link, now: Now) -> SourceStanding {
-        let is_away = !link.is_up() || link.is_silent(now.mono_ns, &self.cx.t);
+        let is_away = !link.is_up() || link.is_silent(now.mono, &self.cx.t);
         if is_away && self.presence_at(link).has_stopped {
             SourceStanding::Stopped
         } else if is_away {
@@ -209,7 +209,7 @@ impl Node {
     /// Merges former keys that this member has found or saved. Their expiry is not checked against
     /// the clock, because the node may not know the time yet.
     pub fn merge_former_keys(&mut self, entries: Vec<FormerKey>) {
-        let now_s = self.cx.now.cluster_ns / SECOND;
+        let now_s = self.cx.now.cluster.as_secs();
         for entry in entries {
             if entry.left_s <= entry.until_s {
                 match self.registers.merge_former(entry, now_s) {
@@ -243,7 +243,7 @@ impl Node {
 
     /// Merges a peer's former keys, except for those with an implausibly late expiry.
     pub(super) fn on_former(&mut self, link_id: usize, mut entries: Vec<FormerKey>) {
-        let latest_s = self.cx.now.cluster_ns / SECOND + KEPT_MAX_S;
+        let latest_s = self.cx.now.cluster.as_secs() + KEPT_MAX_S;
         entries.retain(|entry| entry.until_s <= latest_s);
         self.merge_without_echo(link_id, |node| node.merge_former_keys(entries));
     }
@@ -302,7 +302,7 @@ impl Node {
 
     /// Writes the stops and returns of listed peers into their registers. Call it regularly.
     pub fn share_stops(&mut self) {
-        let renew_before_s = self.cx.now.cluster_ns / SECOND + KEPT_S / 2;
+        let renew_before_s = self.cx.now.cluster.as_secs() + KEPT_S / 2;
         let mut changed = Vec::new();
         for link in self.membership.links().iter() {
             let register = self.former_key(id_of(link.addr()));
@@ -333,7 +333,7 @@ impl Node {
             {
                 // It must be later than the stop to replace it, even if this clock is behind.
                 let unknown = Presence {
-                    at_ns: presence.at_ns.saturating_add(1).max(self.cx.now.cluster_ns),
+                    at: presence.at.saturating_add(1).max(self.cx.now.cluster),
                     has_stopped: false,
                 };
                 voided.push(self.register_of(link.addr(), unknown));
@@ -347,13 +347,13 @@ impl Node {
     /// `sealed` unencrypted, and a `left_s` of 0 marks the register as a note that is not a real
     /// former key.
     fn register_of(&self, addr: SocketAddr, presence: Presence) -> FormerKey {
-        let mut sealed = presence.at_ns.to_be_bytes().to_vec();
+        let mut sealed = presence.at.as_nanos().to_be_bytes().to_vec();
         sealed.push(presence.has_stopped.into());
         FormerKey {
             lookup: STOPS,
             id: id_of(addr),
             left_s: 0,
-            until_s: self.cx.now.cluster_ns / SECOND + KEPT_S,
+            until_s: self.cx.now.cluster.as_secs() + KEPT_S,
             sealed,
         }
     }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use gabion_admit::period::Periods;
+use gabion_rule::ClusterTime;
 use gabion_wire::Tombstone;
 
 use crate::api::Count;
@@ -32,14 +33,14 @@ impl Node {
         // An export covers the running and the previous period. The extra eighth allows for long
         // months. A token bucket's history can last longer than its epochs say.
         let period_s = self.longest_window_ns() / SECOND;
-        let now_s = self.cx.now.cluster_ns / SECOND;
+        let now_s = self.cx.now.cluster.as_secs();
         let counted_s = self.counts_needed_until_s().saturating_sub(now_s);
         // A peer refuses a note that lasts too long, also after a margin has been added to it.
         (2 * period_s + period_s / 8).clamp(counted_s.min(KEPT_MAX_S / 2), KEPT_MAX_S * 3 / 4) + 1
     }
 
     fn counts_needed_until_s(&self) -> u64 {
-        self.cx.cells.last_needed_ns().div_ceil(SECOND)
+        self.cx.cells.last_needed().as_nanos().div_ceil(SECOND)
     }
 
     /// The second since 1970 after which nothing that a state file would hold has any effect.
@@ -92,19 +93,22 @@ impl SavedQuotas {
     }
 
     /// Whether a count belongs to a quota, and a decision or an export can still need it.
-    pub fn includes(&self, count: &Count, now_ns: u64) -> bool {
+    pub fn includes(&self, count: &Count, now: ClusterTime) -> bool {
         if let Some(interval) = Interval::of(count.epoch) {
-            let end_ns = interval.after_ns(Interval::LIVE);
-            return end_ns - interval.start_ns >= QUOTA_NS && end_ns > now_ns;
+            let end = interval.after(Interval::LIVE);
+            return end - interval.start >= QUOTA_NS && end > now;
         }
         let Some(limiter) = self.limiters.get(&count.limiter) else {
             return false;
         };
         let live_epochs = u64::from(limiter.live_epochs);
-        let end_ns = match Periods::of_epochs(limiter.epoch_ns, limiter.live_epochs) {
-            Some(periods) => periods.kept_until_ns(count.epoch),
-            None => (count.epoch.saturating_add(live_epochs)).saturating_mul(limiter.epoch_ns),
+        let end = match Periods::of_epochs(limiter.epoch_ns, limiter.live_epochs) {
+            Some(periods) => periods.kept_until(count.epoch),
+            None => {
+                let end_epoch = count.epoch.saturating_add(live_epochs);
+                ClusterTime::from_nanos(end_epoch.saturating_mul(limiter.epoch_ns))
+            }
         };
-        limiter.epoch_ns.saturating_mul(live_epochs) >= QUOTA_NS && end_ns > now_ns
+        limiter.epoch_ns.saturating_mul(live_epochs) >= QUOTA_NS && end > now
     }
 }

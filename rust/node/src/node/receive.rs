@@ -4,6 +4,7 @@
 
 use std::net::SocketAddr;
 
+use gabion_rule::ClusterTime;
 use gabion_wire::{
     Ack, Frame, Header, Origin, Parcel, Section, Status, WireError, origin_weight, peek_header,
 };
@@ -71,7 +72,7 @@ impl Node {
         if let Some(link) = self.membership.link_mut(link_id) {
             match path {
                 Path::Direct => link.detour.on_direct_frame(),
-                Path::Relayed if taken.is_ok() => link.detour.on_relayed_frame(self.cx.now.mono_ns),
+                Path::Relayed if taken.is_ok() => link.detour.on_relayed_frame(self.cx.now.mono),
                 Path::Relayed => {}
             }
         }
@@ -106,7 +107,7 @@ impl Node {
         frame: &Frame<'_>,
         len: usize,
     ) -> Result<(), WireError> {
-        let now = self.cx.now.mono_ns;
+        let now = self.cx.now.mono;
         let accepted = self.membership.accept(link_id, header, len, &mut self.cx);
         self.dispatch_events();
         if !accepted? {
@@ -178,15 +179,15 @@ impl Node {
         let Some(link) = self.membership.link_mut(link_id) else {
             return;
         };
-        let acked = link.on_ack(ack, now.mono_ns);
+        let acked = link.on_ack(ack, now.mono);
         if let (Some(rtt), Some(node)) = (acked.rtt_ns, link.node()) {
             // A clock sample: the peer's send time plus half the round trip, minus the local time.
             // spec: time-1
             let theirs = i128::from(header.sent_at_us) * 1_000 + i128::from(rtt / 2);
-            let offset = theirs - i128::from(now.cluster_ns);
+            let offset = theirs - i128::from(now.cluster.as_nanos());
             let offset =
                 i64::try_from(offset).unwrap_or(if offset < 0 { i64::MIN } else { i64::MAX });
-            self.clock.sample(node, offset, rtt, now.mono_ns);
+            self.clock.sample(node, offset, rtt, now.mono);
         }
         self.on_lost(link_id, &acked.lost);
     }
@@ -208,9 +209,9 @@ impl Node {
             // limiters. They must therefore be listed again.
             self.repair.list_again(link_id);
         }
-        for packets in lost.iter().rev().filter_map(|sent| sent.carried.packets) {
+        for (from, to) in lost.iter().rev().filter_map(|sent| sent.carried.packets) {
             self.forwarding
-                .packets_lost(link_id, packets, &self.membership, &mut self.cx);
+                .packets_lost(link_id, from..to, &self.membership, &mut self.cx);
         }
     }
 
@@ -232,8 +233,8 @@ impl Node {
             header.node,
             status.host_offset_ms,
             status.clock_age_ms,
-            header.sent_at_us * 1_000,
-            self.cx.now.mono_ns,
+            ClusterTime::from_nanos(header.sent_at_us * 1_000),
+            self.cx.now.mono,
         );
         // True if the status completes the snapshot that this member was receiving.
         if self.replication.follow_status(

@@ -62,7 +62,7 @@ impl Node {
         for (link_id, limits) in heard {
             self.membership.on_limits(link_id, limits, &mut self.cx);
         }
-        self.configured_ns = now.mono_ns;
+        self.configured_at = now.mono;
         if has_changed {
             self.announce_limiters();
         }

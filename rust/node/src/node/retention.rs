@@ -21,12 +21,12 @@
 
 use std::collections::BTreeSet;
 
-use gabion_rule::RuleIdx;
+use gabion_rule::{ClusterTime, RuleIdx};
 use gabion_wire::Tombstone;
 
 use crate::api::{LimiterSpec, Now};
 use crate::limiters::Limiters;
-use crate::limits::{MS, RETENTION_NS, SECOND};
+use crate::limits::{RETENTION_NS, SECOND};
 use crate::node::Node;
 use crate::registers::Merged;
 use crate::renumbering::Renumbering;
@@ -35,10 +35,13 @@ use crate::retirement::{RetainedLimiter, Subject, of_limiter};
 /// Counts that expire sooner are not worth retaining.
 const MIN_REMAINING_NS: u64 = 10 * SECOND;
 
-/// When a retention that starts at `since_ns` ends. It is rounded up to the hour, so that members
+/// When a retention that starts at `since` ends. It is rounded up to the hour, so that members
 /// write the same tombstone.
-fn end_ms(since_ns: u64) -> u64 {
-    (since_ns.saturating_add(RETENTION_NS) / MS).next_multiple_of(3_600_000)
+fn end_ms(since: ClusterTime) -> u64 {
+    since
+        .saturating_add(RETENTION_NS)
+        .as_millis()
+        .next_multiple_of(3_600_000)
 }
 
 fn is_unlisted(spec: &LimiterSpec) -> bool {
@@ -84,8 +87,8 @@ impl Node {
 
     /// The configured limiters with counts that are worth retaining.
     fn counting(&self) -> impl Iterator<Item = RuleIdx> + '_ {
-        let later_ns = self.cx.now.cluster_ns.saturating_add(MIN_REMAINING_NS);
-        let all = self.cx.cells.limiters_counting_at(later_ns).into_iter();
+        let later = self.cx.now.cluster.saturating_add(MIN_REMAINING_NS);
+        let all = self.cx.cells.limiters_counting_at(later).into_iter();
         all.filter(|limiter| usize::from(*limiter) < self.cx.limiters.configured())
     }
 
@@ -106,9 +109,13 @@ impl Node {
     }
 
     /// Makes every member retain the limiters that `wanted` selects; true if there are any.
-    fn retain_where(&mut self, since_ns: u64, wanted: impl Fn(&Self, RuleIdx) -> bool) -> bool {
+    fn retain_where(
+        &mut self,
+        since: ClusterTime,
+        wanted: impl Fn(&Self, RuleIdx) -> bool,
+    ) -> bool {
         let selected = self.counting().filter(|limiter| wanted(self, *limiter));
-        let described = selected.filter_map(|limiter| self.describe(limiter, end_ms(since_ns)));
+        let described = selected.filter_map(|limiter| self.describe(limiter, end_ms(since)));
         let described: Vec<_> = described.collect();
         for limiter in &described {
             self.retain(*limiter);
@@ -121,9 +128,9 @@ impl Node {
         if self.cx.limiters.iter().any(is_unlisted) {
             // The retention counts from the time at which the limiters were configured, so that
             // repeated calls do not prolong it.
-            let age_ns = self.cx.now.mono_ns.saturating_sub(self.configured_ns);
-            let since_ns = self.cx.now.cluster_ns.saturating_sub(age_ns);
-            self.retain_where(since_ns, |node, limiter| {
+            let age_ns = self.cx.now.mono.nanos_since(self.configured_at);
+            let since = self.cx.now.cluster.saturating_sub(age_ns);
+            self.retain_where(since, |node, limiter| {
                 is_unlisted(&node.cx.limiters[usize::from(limiter)])
             });
         }
@@ -131,7 +138,7 @@ impl Node {
 
     /// Before leaving, retains the limiters that no remaining peer has; true if there are any.
     pub(super) fn retain_orphans(&mut self) -> bool {
-        self.retain_where(self.cx.now.cluster_ns, |node, limiter| {
+        self.retain_where(self.cx.now.cluster, |node, limiter| {
             let links = node.membership.links().iter();
             let mut staying = links
                 .filter(|link| link.is_up() && !link.is_leaving())
@@ -146,9 +153,9 @@ impl Node {
         let is_known = self.cx.limiters.named(limiter.name).is_some();
         // A state file's tombstone has no time. If the limiter is absent, its 24 hours start now.
         if limiter.until_ms == 0 && !is_known {
-            limiter.until_ms = end_ms(self.cx.now.cluster_ns);
+            limiter.until_ms = end_ms(self.cx.now.cluster);
         }
-        if limiter.until_ms <= self.cx.now.cluster_ns / MS {
+        if limiter.until_ms <= self.cx.now.cluster.as_millis() {
             return;
         }
         let is_new = self.store_tombstone(Tombstone::Retirement(of_limiter(limiter)));
@@ -181,7 +188,7 @@ impl Node {
             if !is_wanted || limiters.named(name).is_some() {
                 continue;
             }
-            if let Some(limiter) = self.describe(old, end_ms(self.cx.now.cluster_ns)) {
+            if let Some(limiter) = self.describe(old, end_ms(self.cx.now.cluster)) {
                 renumbering.0[usize::from(old)] = limiters.push_retained(&limiter);
                 if !is_retained {
                     tombstones.push(limiter);

@@ -6,7 +6,6 @@ use gabion_wire::{Origin, Retirement, Tombstone, origin_weight};
 
 use crate::api::{Input, Now};
 use crate::incarnation::{DATED, dated_incarnation};
-use crate::limits::{MS, SECOND};
 use crate::node::Node;
 use crate::retirement::{Subject, of_range};
 use crate::store::Refused;
@@ -19,7 +18,7 @@ impl Node {
 
     /// Protects an incarnation that is not a peer, but may be running, from being retired soon.
     pub fn note_alive(&mut self, incarnation: u64, now: Now) {
-        self.compactor.note_alive(incarnation, now.mono_ns);
+        self.compactor.note_alive(incarnation, now.mono);
     }
 
     /// Whether peers presumed that this member had departed, and compacted its counts. spec: rep-20
@@ -35,7 +34,7 @@ impl Node {
     /// An incarnation for [`Node::renew`] that is not retired.
     pub fn next_incarnation(&self, now: Now) -> u64 {
         let random = origin_weight(self.cx.me);
-        let mut incarnation = dated_incarnation(now.cluster_ns, random);
+        let mut incarnation = dated_incarnation(now.cluster.as_nanos(), random);
         // A dated incarnation has its minute in the high bits, and ranges of them can be retired. A
         // member whose clock ran ahead may have retired this minute.
         while let Some(range) = self.cx.cells.retired_ranges().around(incarnation) {
@@ -87,9 +86,9 @@ impl Node {
                 }
             }
         }
-        let now_ns = self.cx.now.cluster_ns;
-        self.registers.expire_manual(now_ns / MS);
-        self.registers.expire_former(now_ns / SECOND);
+        let now = self.cx.now.cluster;
+        self.registers.expire_manual(now.as_millis());
+        self.registers.expire_former(now.as_secs());
         self.retire_departed();
     }
 
@@ -98,8 +97,8 @@ impl Node {
     /// An archive can only have the counts that are known here, so this waits until every member is
     /// reached and no restore or repair is running.
     fn retire_departed(&mut self) {
-        let now = self.cx.now.mono_ns;
-        let at_ms = self.cx.now.cluster_ns / MS;
+        let now = self.cx.now.mono;
+        let at_ms = self.cx.now.cluster.as_millis();
         let mut waits = self.restoring || self.cx.leaving;
         // A dated incarnation sorts by its start time, so one range can retire many. Only members
         // that have such an incarnation themselves understand ranges.
@@ -131,7 +130,7 @@ impl Node {
             .partition(|origin| by_range && DATED.contains(&origin.incarnation));
         let ranges = self
             .compactor
-            .ranges(&dated, self.cx.me, self.cx.now.cluster_ns);
+            .ranges(&dated, self.cx.me, self.cx.now.cluster);
         let singles = others.into_iter().map(|origin| Retirement {
             origin,
             at_ms,

@@ -172,7 +172,7 @@ impl Node {
     pub(super) fn expire_bases(&mut self) {
         let cx = &self.cx;
         self.bases.kept.retain(|&(limiter, _, epoch), _| {
-            cx.now.cluster_ns < cx.cells.needed_until_ns(limiter, epoch)
+            cx.now.cluster < cx.cells.needed_until(limiter, epoch)
         });
     }
 

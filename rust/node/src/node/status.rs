@@ -137,13 +137,13 @@ impl Node {
             Progress::Connecting => WARM_CONNECT_NS,
             Progress::Transferring => WARM_CATCH_UP_NS,
         };
-        now.mono_ns.saturating_sub(self.started_ns) >= wait_ns
+        now.mono.nanos_since(self.started_at) >= wait_ns
     }
 
     /// Every link, configured or not, for operators. An unused second address of a member is left
     /// out.
     pub fn peers(&self) -> impl Iterator<Item = PeerView> + '_ {
-        let now = self.cx.now.mono_ns;
+        let now = self.cx.now.mono;
         self.membership.links().primary().map(move |link| PeerView {
             addr: link.addr(),
             identity: link.origin().map(|peer| (peer.node, peer.incarnation)),
@@ -158,7 +158,7 @@ impl Node {
             offset_ns: link
                 .node()
                 .and_then(|node| Some(self.clock.peer(node)?.offset_ns)),
-            silent_ns: now.saturating_sub(link.last_in_ns()),
+            silent_ns: now.nanos_since(link.last_heard_at()),
             staleness_ns: self.staleness_ns(link),
             in_flight: link.tx().in_flight(),
             backlog: self.replication.backlog(link.id()),
@@ -171,8 +171,7 @@ impl Node {
         if !link.is_up() {
             return 0;
         }
-        self.replication
-            .unacknowledged_ns(link, self.cx.now.mono_ns)
+        self.replication.unacknowledged_ns(link, self.cx.now.mono)
     }
 
     /// Counters since start, and gauges.

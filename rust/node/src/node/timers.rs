@@ -4,6 +4,8 @@
 //! deadline, so a caller that waits for it neither spins nor runs late. Code that changes one link
 //! calls [`Node::touch`], and code that may affect all links invalidates the cached deadlines.
 
+use gabion_rule::Monotonic;
+
 use crate::api::{Effect, Note};
 use crate::chore::Chore;
 use crate::clock::Correction;
@@ -38,19 +40,19 @@ pub(crate) struct Timers {
 }
 
 impl Timers {
-    pub(crate) fn run_upkeep_at(&mut self, due_ns: u64) {
-        self.upkeep = Chore::at(due_ns);
+    pub(crate) fn run_upkeep_at(&mut self, due_at: Monotonic) {
+        self.upkeep = Chore::at(due_at);
     }
 
     pub(crate) fn expire_now(&mut self) {
-        self.expire = Chore::at(0);
+        self.expire = Chore::at(Monotonic::ZERO);
     }
 }
 
 impl Node {
     /// Runs everything that is due.
     pub(super) fn on_time(&mut self) {
-        let now = self.cx.now.mono_ns;
+        let now = self.cx.now.mono;
         self.replication
             .emit_due(&mut self.forwarding, &mut self.cx);
         self.refresh();
@@ -67,7 +69,7 @@ impl Node {
             self.cx.effect(Effect::ClockOffset { offset_ns, step });
         }
         // Detect a clock step by a change in cluster time relative to monotonic time. spec: time-5
-        let base = self.cx.now.cluster_ns.wrapping_sub(now);
+        let base = self.cx.now.cluster.as_nanos().wrapping_sub(now.as_nanos());
         let shift_ns = base.wrapping_sub(self.timers.clock_base).cast_signed();
         let has_stepped = shift_ns.unsigned_abs() > CLOCK_SET_NS;
         if self.timers.expire.is_due(now) || has_stepped {
@@ -122,24 +124,23 @@ impl Node {
     fn expire(&mut self, clock_stepped: bool) {
         let epoch_ns = self.cx.limiters.shortest_epoch_ns();
         let period_ns = epoch_ns.clamp(EXPIRE_MIN_NS, EXPIRE_MAX_NS);
-        self.timers.expire = Chore::after(self.cx.now.mono_ns, period_ns);
+        self.timers.expire = Chore::after(self.cx.now.mono, period_ns);
         if clock_stepped {
             self.cx.stats.void_cells += self.cx.cells.drop_future(|limiter, epoch| {
                 let spec = &self.cx.limiters[usize::from(limiter)];
                 is_future(spec, epoch, &self.cx.t, self.cx.now)
             });
         }
-        self.cx.cells.expire(self.cx.now.cluster_ns);
+        self.cx.cells.expire(self.cx.now.cluster);
         self.timers.reclaiming = true;
     }
 
-    /// When to call again with [`crate::Input::Tick`], on the monotonic clock; `None` if nothing is
-    /// scheduled.
-    pub fn next_deadline(&self) -> Option<u64> {
+    /// When to call again with [`crate::Input::Tick`]; `None` if nothing is scheduled.
+    pub fn next_deadline(&self) -> Option<Monotonic> {
         // This method cannot refresh a stale cache, so it then computes every link's deadline.
         let links = if self.cx.due.is_stale() {
             (0..self.membership.links().len())
-                .map(|link_id| self.due_ns(link_id))
+                .map(|link_id| self.due_at(link_id))
                 .min()
         } else {
             self.cx.due.soonest()
@@ -150,47 +151,47 @@ impl Node {
         );
         // Periodic work sets a deadline only if it has something to work on, so that an idle node
         // without peers can sleep.
-        let links = links.filter(|due_ns| *due_ns < u64::MAX);
+        let links = links.filter(|due_at| *due_at < Monotonic::MAX);
         let cells = (self.cx.cells.len() > 0 || self.cx.stats.shelves > 0)
-            .then_some(self.timers.expire.deadline_ns());
-        let reclaim = self.timers.reclaiming.then_some(self.cx.now.mono_ns + MS);
-        let upkeep =
-            (self.membership.links().len() > 0).then_some(self.timers.upkeep.deadline_ns());
+            .then_some(self.timers.expire.deadline());
+        let reclaim = self.timers.reclaiming.then_some(self.cx.now.mono + MS);
+        let upkeep = (self.membership.links().len() > 0).then_some(self.timers.upkeep.deadline());
         let cx = &self.cx;
-        let emit = self.replication.emit_deadline_ns(&self.forwarding, cx);
-        let clock = self.clock.deadline_ns();
+        let emit = self.replication.emit_deadline(&self.forwarding, cx);
+        let clock = self.clock.deadline();
         let repairs = self
             .repair
-            .repairs_deadline_ns(&self.replication, &self.membership, cx);
-        let spread = self.forwarding.spread_deadline_ns(cx);
+            .repairs_deadline(&self.replication, &self.membership, cx);
+        let spread = self.forwarding.spread_deadline(cx);
         let all = [links, cells, reclaim, upkeep, emit, clock, repairs, spread];
         let earliest = all.into_iter().flatten().min()?;
-        Some(earliest.max(cx.now.mono_ns))
+        Some(earliest.max(cx.now.mono))
     }
 
-    /// Computes when a link is next due; `u64::MAX` for never.
-    fn due_ns(&self, link_id: usize) -> u64 {
+    /// Computes when a link is next due; `Monotonic::MAX` for never.
+    fn due_at(&self, link_id: usize) -> Monotonic {
         let Some(link) = self.membership.links().sender(link_id) else {
-            return u64::MAX;
+            return Monotonic::MAX;
         };
-        let content_ns = self
-            .content_due_ns(link, link_id)
-            .min(self.channels.due_ns(link_id));
-        content_ns.min(link.deadline_ns(&self.cx))
+        let content_at = self
+            .content_due_at(link, link_id)
+            .min(self.channels.due_at(link_id));
+        content_at.min(link.deadline(&self.cx))
     }
 
-    /// When a link next has counts, registers, digests or parcels to send; `u64::MAX` for never.
-    fn content_due_ns(&self, link: &Link, link_id: usize) -> u64 {
+    /// When a link next has counts, registers, digests or parcels to send; `Monotonic::MAX` for
+    /// never.
+    fn content_due_at(&self, link: &Link, link_id: usize) -> Monotonic {
         if !link.is_up() {
-            return u64::MAX;
+            return Monotonic::MAX;
         }
         // These request no ack, so they need no space in the link's *window*, which limits the
         // frames that are unacknowledged.
         if self.repair.has_wholes(link_id) || self.parcels.has_any(link_id) {
-            return self.cx.now.mono_ns;
+            return self.cx.now.mono;
         }
         if !link.tx().may_send() {
-            return u64::MAX;
+            return Monotonic::MAX;
         }
         // A list of digests waits until the rows from before the link came up are acknowledged
         // (`has_resumed`), or the peer would repair rows that are in flight.
@@ -200,25 +201,25 @@ impl Node {
             || link.status().is_owed()
             || (self.repair.has_list(link_id) && self.replication.has_resumed(link));
         if has_content {
-            self.cx.now.mono_ns
+            self.cx.now.mono
         } else {
-            self.repair.next_frame_ns(link_id, &self.cx)
+            self.repair.next_frame_at(link_id, &self.cx)
         }
     }
 
     /// Checks the cached deadlines against a full scan. That is expensive, so it is done only while
     /// the number of received frames is a multiple of 16. All deadlines in the past count as equal.
     fn deadline_cache_is_valid(&self) -> bool {
-        let now = self.cx.now.mono_ns;
+        let now = self.cx.now.mono;
         self.cx.stats.frames_in % 16 != 0
             || (0..self.membership.links().len())
-                .all(|link_id| self.cx.due.at(link_id).max(now) == self.due_ns(link_id).max(now))
+                .all(|link_id| self.cx.due.at(link_id).max(now) == self.due_at(link_id).max(now))
     }
 
     /// Updates the cached deadline of a link that changed.
     pub(super) fn touch(&mut self, link_id: usize) {
         if !self.cx.due.is_stale() && link_id < self.cx.due.len() {
-            self.cx.due.set(link_id, self.due_ns(link_id));
+            self.cx.due.set(link_id, self.due_at(link_id));
         }
     }
 
@@ -226,7 +227,7 @@ impl Node {
     pub(super) fn refresh(&mut self) {
         if self.cx.due.is_stale() {
             let mut due = std::mem::take(&mut self.cx.due);
-            due.set_all((0..self.membership.links().len()).map(|link_id| self.due_ns(link_id)));
+            due.set_all((0..self.membership.links().len()).map(|link_id| self.due_at(link_id)));
             self.cx.due = due;
         }
     }
@@ -236,8 +237,8 @@ impl Node {
     /// large step.
     // defines: time-4
     fn find_skew(&mut self) {
-        let now = self.cx.now.mono_ns;
-        if now < self.clock.settled_ns() + 10 * SECOND {
+        let now = self.cx.now.mono;
+        if now < self.clock.settled_at() + 10 * SECOND {
             return;
         }
         let epoch = self.cx.limiters.shortest_epoch_ns();
@@ -255,7 +256,7 @@ impl Node {
     /// Marks links as caught up once a keepalive interval has passed and no digest list, snapshot
     /// or repair is outstanding. spec: bnd-6
     fn find_caught_up(&mut self) {
-        let now = self.cx.now.mono_ns;
+        let now = self.cx.now.mono;
         for link_id in 0..self.membership.links().len() {
             let repaired = self.repair.is_done_with(link_id)
                 && !self.replication.is_sending_snapshot(link_id)
@@ -263,10 +264,10 @@ impl Node {
             let link = self.membership.links().get(link_id);
             let reached = link.filter(|link| self.membership.is_reached(link, now, &self.cx));
             // The time up to which the peer has all of this member's updates.
-            let acked_ns = reached
+            let acked_until = reached
                 .map(|link| now.saturating_sub(self.replication.unacknowledged_ns(link, now)));
             if let Some(link) = self.membership.link_mut(link_id) {
-                link.review(acked_ns, repaired, &self.cx);
+                link.review(acked_until, repaired, &self.cx);
             }
         }
     }
@@ -277,7 +278,7 @@ impl Node {
     /// expired. It also makes the cluster keep the counts of removed rules (`retain_unlisted`), and
     /// has other members relay counts to the peers that this member cannot reach.
     fn upkeep(&mut self) {
-        let now = self.cx.now.mono_ns;
+        let now = self.cx.now.mono;
         self.timers.upkeep = Chore::after(now, UPKEEP_EVERY_NS);
         self.membership.find_duplicates(&mut self.cx);
         self.membership.find_duplicate_ordinals(&mut self.cx);
@@ -294,7 +295,7 @@ impl Node {
         self.review_tombstones();
         self.retain_unlisted();
         self.expire_bases();
-        self.denials.expire(self.cx.now.cluster_ns / MS);
+        self.denials.expire(self.cx.now.cluster.as_millis());
         self.cx.cells.collect_origins();
         self.membership
             .renew_unreached(self.forwarding.is_active(), &mut self.cx);
@@ -324,9 +325,9 @@ impl Node {
         self.cx.outbox.is_empty()
     }
 
-    /// Notes that the driver is not needed before this monotonic time, so its absence is no stall,
-    /// which would raise the reported bound.
-    pub fn rested_until(&mut self, mono_ns: u64) {
-        self.stalls.rested_until_ns = mono_ns;
+    /// Notes that the driver is not needed before `until`, so its absence is no stall, which would
+    /// raise the reported bound.
+    pub fn rested_until(&mut self, until: Monotonic) {
+        self.stalls.rested_until = until;
     }
 }

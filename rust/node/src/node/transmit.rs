@@ -29,7 +29,7 @@ impl Node {
         rng: &mut dyn FnMut() -> u64,
     ) -> Option<(SocketAddr, usize)> {
         // Run all timers if a millisecond has passed, and otherwise only those that send.
-        let turned = now.mono_ns >= self.cx.now.mono_ns + MS;
+        let turned = now.mono >= self.cx.now.mono + MS;
         self.advance_to(now);
         if turned {
             self.on_time();
@@ -61,7 +61,7 @@ impl Node {
         let n = self.membership.links().len();
         let turn = self.membership.links().turn();
         for (mut from, end) in [(turn, n), (0, turn)] {
-            while let Some(link_id) = self.cx.due.next(from, end, now.mono_ns) {
+            while let Some(link_id) = self.cx.due.next(from, end, now.mono) {
                 from = link_id + 1;
                 let sent = self.frame_for(link_id, buf, rng);
                 self.touch(link_id);
@@ -112,7 +112,7 @@ impl Node {
         let len = w.finish();
         self.membership
             .link_mut(link_id)?
-            .sent(&plan, carried, self.cx.now.mono_ns);
+            .sent(&plan, carried, self.cx.now.mono);
         plan.count(&mut self.cx.stats);
         Some((addr, len))
     }
@@ -184,7 +184,7 @@ impl Node {
         // The leave message is a link's last, so it follows all rows unless the window is full. It
         // also waits while the link must relay frames for another peer.
         plan.leave = self.cx.leaving && (drained || !may_send) && !self.stays_as_relay(link);
-        plan.ack = link.rx().adds_ack(&plan, self.cx.now.mono_ns);
+        plan.ack = link.rx().adds_ack(&plan, self.cx.now.mono);
         Some(plan)
     }
 

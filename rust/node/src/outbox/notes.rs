@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use gabion_rule::Monotonic;
+
 use crate::api::Note;
 use crate::limits::SECOND;
 
@@ -14,15 +16,15 @@ const NOTES_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(crate) struct Notes {
     /// When each note was last reported.
-    reported: BTreeMap<Note, u64>,
+    reported: BTreeMap<Note, Monotonic>,
 }
 
 impl Notes {
     /// Whether to report the note now.
-    pub(super) fn admit(&mut self, note: Note, now_ns: u64) -> bool {
+    pub(super) fn admit(&mut self, note: Note, now: Monotonic) -> bool {
         if self.reported.len() >= NOTES_MAX {
             self.reported
-                .retain(|_, last_ns| now_ns.saturating_sub(*last_ns) < NOTE_EVERY_NS);
+                .retain(|_, last_at| now.nanos_since(*last_at) < NOTE_EVERY_NS);
         }
         // Skew warnings about one peer are throttled together, whatever the offset.
         let subject = match note {
@@ -30,10 +32,10 @@ impl Notes {
             other => other,
         };
         match self.reported.get(&subject) {
-            Some(last_ns) if now_ns.saturating_sub(*last_ns) < NOTE_EVERY_NS => false,
+            Some(last_at) if now.nanos_since(*last_at) < NOTE_EVERY_NS => false,
             None if self.reported.len() >= NOTES_MAX => false,
             _ => {
-                self.reported.insert(subject, now_ns);
+                self.reported.insert(subject, now);
                 true
             }
         }
@@ -47,11 +49,14 @@ mod tests {
     #[test]
     fn notes_are_throttled_in_bounded_memory() {
         let mut n = Notes::default();
-        assert!(n.admit(Note::CellsFull, 0));
-        assert!(!n.admit(Note::CellsFull, NOTE_EVERY_NS - 1));
-        assert!(n.admit(Note::CellsFull, NOTE_EVERY_NS));
+        assert!(n.admit(Note::CellsFull, Monotonic::from_nanos(0)));
+        assert!(!n.admit(Note::CellsFull, Monotonic::from_nanos(NOTE_EVERY_NS - 1)));
+        assert!(n.admit(Note::CellsFull, Monotonic::from_nanos(NOTE_EVERY_NS)));
         for node in 0..1_000 {
-            n.admit(Note::ClockSkew { node, skew_ms: 5 }, NOTE_EVERY_NS + 1);
+            n.admit(
+                Note::ClockSkew { node, skew_ms: 5 },
+                Monotonic::from_nanos(NOTE_EVERY_NS + 1),
+            );
         }
         assert!(n.reported.len() <= NOTES_MAX);
         assert!(!n.admit(
@@ -59,7 +64,7 @@ mod tests {
                 node: 1,
                 skew_ms: 6
             },
-            NOTE_EVERY_NS + 2
+            Monotonic::from_nanos(NOTE_EVERY_NS + 2)
         ));
     }
 }

@@ -37,10 +37,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling};
 use gabion_admit::{Reading, Verdict};
+use gabion_rule::Monotonic;
 use gabion_wire::Message;
 
 use super::ask_id::{self, Tag};
-use super::{Outgoing, Step, Times, gauges, send};
+use super::{ClaimId, Outgoing, Step, Times, gauges, send};
 use crate::limits::{MS, SECOND};
 pub(super) use deadlines::OF_ASKER;
 
@@ -54,9 +55,6 @@ const REPORT_NS: u64 = 15 * SECOND;
 const WITHDRAWN_MAX: usize = 4_096;
 /// The least wait for a claim that follows a claim which timed out, besides its round trips.
 const NEXT_CLAIM_NS: u64 = 2 * MS;
-
-/// A request's ticket (the number that its adapter gave it), and the index of one of its claims.
-type ClaimId = (u64, usize);
 
 /// What an owner has said about an ask.
 #[derive(Clone, Copy, Debug)]
@@ -82,9 +80,9 @@ struct Request {
     /// The rulings that the request got while it waited in queues (its turns), by claim index.
     /// Those claims are not asked again.
     turns: Vec<Option<Ruling>>,
-    started_ns: u64,
+    started_at: Monotonic,
     /// When the wait for the current claim ends.
-    deadline_ns: u64,
+    deadline: Monotonic,
     /// The longest wait that its caller allows.
     patience_ns: u64,
     /// Whether the deadline has been put off for a change of owners.
@@ -126,7 +124,7 @@ pub(super) struct Asker {
     /// The parked requests whose owner has said that grants exhaust the limit.
     full: BTreeSet<u64>,
     /// The deadline and ticket of each parked request.
-    deadlines: BTreeSet<(u64, u64)>,
+    deadlines: BTreeSet<(Monotonic, u64)>,
     /// The asks that wait for an answer, and the grants that are held.
     asks: BTreeMap<ClaimId, Ask>,
     /// The claim of each ask, by the id that its messages carry.
@@ -134,9 +132,9 @@ pub(super) struct Asker {
     /// The serial number of the latest ask. The id 0 is reserved for reports.
     last_id: u64,
     /// When any member's view of who the owners are last changed.
-    pub(super) changed_ns: u64,
+    pub(super) changed_at: Monotonic,
     /// When grants that wait for a report expire.
-    expiries: BTreeSet<(u64, ClaimId)>,
+    expiries: BTreeSet<(Monotonic, ClaimId)>,
     /// The counters of the latest withdrawn asks that any member's report could have ended, by id.
     /// A report for such an ask may still be on its way.
     withdrawn: BTreeMap<u64, Counter>,
@@ -167,15 +165,20 @@ impl Request {
     }
 
     /// Moves its deadline, and its entry in [`Asker::deadlines`].
-    fn set_deadline(&mut self, ticket: u64, due_ns: u64, deadlines: &mut BTreeSet<(u64, u64)>) {
-        deadlines.remove(&(self.deadline_ns, ticket));
-        self.deadline_ns = due_ns;
-        deadlines.insert((due_ns, ticket));
+    fn set_deadline(
+        &mut self,
+        ticket: u64,
+        due: Monotonic,
+        deadlines: &mut BTreeSet<(Monotonic, u64)>,
+    ) {
+        deadlines.remove(&(self.deadline, ticket));
+        self.deadline = due;
+        deadlines.insert((due, ticket));
     }
 
     /// The time beyond which no deadline is put off.
-    fn last_ns(&self, times: Times) -> u64 {
-        self.started_ns + times.timeout.max_ns.min(self.patience_ns)
+    fn last_deadline(&self, times: Times) -> Monotonic {
+        self.started_at + times.timeout.max_ns.min(self.patience_ns)
     }
 
     /// Whether the current claim is for a slot.
@@ -213,17 +216,17 @@ impl Ask {
 /// It carries this member's counts, so that the owner need not wait for gossip. `cost` is the real
 /// cost of a request that held only an estimate, and otherwise 0.
 fn release(id: u64, counter: Counter, how: Ending, step: &mut Step<'_>) -> Message {
-    let (charged, at_ns, cost) = match how {
-        Ending::Charged(at_ns) => (true, at_ns, 0),
-        Ending::Settled(at_ns, cost) => (cost > 0, at_ns, cost),
-        Ending::Unused | Ending::Running => (false, step.times.cluster_ns, 0),
+    let (charged, at, cost) = match how {
+        Ending::Charged(at) => (true, at, 0),
+        Ending::Settled(at, cost) => (cost > 0, at, cost),
+        Ending::Unused | Ending::Running => (false, step.times.cluster, 0),
     };
     Message::Release {
         id,
         counter,
         charged,
-        at_ns,
-        counts: step.books.own_counts(counter, at_ns),
+        at_ns: at.as_nanos(),
+        counts: step.books.own_counts(counter, at),
         cost,
     }
 }
@@ -292,8 +295,8 @@ impl Asker {
             early: BTreeMap::new(),
             turns,
             claims,
-            started_ns: step.times.mono_ns,
-            deadline_ns: 0,
+            started_at: step.times.mono,
+            deadline: Monotonic::ZERO,
             patience_ns,
             is_extended: false,
             witnesses: Vec::new(),
@@ -328,13 +331,13 @@ impl Asker {
         request.record(ruling);
         let index = request.rulings.len();
         let times = step.times;
-        let last_ns = request.last_ns(times);
+        let last_deadline = request.last_deadline(times);
         let is_denied = matches!(request.rulings.last(), Some(Ruling::Denied(_)));
         if is_denied || index == request.claims.len() {
             self.give_back(ticket, index, step);
             return self.finish(ticket, Ruling::Unasked);
         }
-        if times.mono_ns >= last_ns {
+        if times.mono >= last_deadline {
             // The claims that are still open are decided from local counts.
             self.give_back(ticket, index, step);
             return self.finish(ticket, Ruling::Local(Lapse::Timeout));
@@ -342,9 +345,11 @@ impl Asker {
         let wait_ns = times.timeout.for_claims(index + 1, times.round_trip_ns);
         // Even if earlier claims have used up the wait, this one gets four round trips: its own,
         // that of the grants ahead of it, and a retransmission.
-        let least_ns = times.mono_ns + 4 * times.round_trip_ns + NEXT_CLAIM_NS;
-        let deadline_ns = (request.started_ns + wait_ns).max(least_ns).min(last_ns);
-        request.set_deadline(ticket, deadline_ns, &mut self.deadlines);
+        let earliest = times.mono + 4 * times.round_trip_ns + NEXT_CLAIM_NS;
+        let deadline = (request.started_at + wait_ns)
+            .max(earliest)
+            .min(last_deadline);
+        request.set_deadline(ticket, deadline, &mut self.deadlines);
         if request.asked <= index {
             request.asked = index + 1;
             let claim = request.claims[index];
@@ -390,7 +395,7 @@ impl Asker {
             // The owner reports slots as full only once their holders have confirmed them. The
             // deadline was put off only for that, so the request is due now.
             if request.is_for_slot() && request.is_extended {
-                request.set_deadline(ticket, step.times.mono_ns, &mut self.deadlines);
+                request.set_deadline(ticket, step.times.mono, &mut self.deadlines);
             }
         }
         // A request that waits must hold no later grant, or it could be part of a cycle.
@@ -554,7 +559,7 @@ impl Asker {
 
     fn unpark(&mut self, ticket: u64) -> Option<Request> {
         let request = self.parked.remove(&ticket)?;
-        self.deadlines.remove(&(request.deadline_ns, ticket));
+        self.deadlines.remove(&(request.deadline, ticket));
         self.full.remove(&ticket);
         for claim in &request.claims {
             let wanted = self.wanted.entry(claim.counter).or_default();
@@ -578,7 +583,7 @@ impl Asker {
         {
             ask.is_running = true;
             self.expiries
-                .insert((step.times.mono_ns + REPORT_NS, claim_id));
+                .insert((step.times.mono + REPORT_NS, claim_id));
         } else {
             self.close(claim_id, how, step);
         }
@@ -688,7 +693,7 @@ impl Asker {
 
     /// Moves waiting asks to their new owners, and registers held grants with them.
     pub(super) fn follow_owners(&mut self, step: &mut Step<'_>) {
-        self.changed_ns = step.times.mono_ns;
+        self.changed_at = step.times.mono;
         let mut moved = Vec::new();
         for (claim_id, ask) in &mut self.asks {
             // The judge is the key's owner, or this member for slots under a rule that is not
@@ -732,9 +737,9 @@ impl Asker {
         std::mem::take(&mut self.rulings)
     }
 
-    pub(super) fn deadline_ns(&self) -> Option<u64> {
-        let deadline_ns = self.deadlines.first().map(|(due_ns, _)| *due_ns);
-        let expiry_ns = self.expiries.first().map(|(due_ns, _)| *due_ns);
-        deadline_ns.into_iter().chain(expiry_ns).min()
+    pub(super) fn deadline(&self) -> Option<Monotonic> {
+        let deadline = self.deadlines.first().map(|(due, _)| *due);
+        let expiry = self.expiries.first().map(|(due, _)| *due);
+        deadline.into_iter().chain(expiry).min()
     }
 }

@@ -16,6 +16,7 @@
 
 use std::collections::BTreeMap;
 
+use gabion_rule::Monotonic;
 use gabion_wire::Message;
 
 use super::queues::marks::Mark;
@@ -41,7 +42,7 @@ pub(super) struct Gauges {
     /// By id and member.
     all: BTreeMap<(u64, u64), Gauge>,
     /// When the stale gauges of each member are dropped; `None` until `advance` has set that time.
-    stale: BTreeMap<u64, Option<u64>>,
+    stale: BTreeMap<u64, Option<Monotonic>>,
     /// Whether every peer has sent its gauges since this member started. Until then the ledger does
     /// not judge slots by them.
     pub(super) is_complete: bool,
@@ -55,7 +56,7 @@ pub(super) struct Gauges {
     /// gauge of weight 1, which its own member stores as it does a peer's. spec: que-3
     marks: BTreeMap<u64, bool>,
     /// When to drop the weights that an earlier driver left.
-    sweep_ns: Option<u64>,
+    sweep_at: Option<Monotonic>,
 }
 
 /// Sends every peer this member's weight of an id, if that has changed. The slot table remembers
@@ -202,11 +203,11 @@ impl Gauges {
     }
 
     /// Drops the stale gauges that are due, and the weights that an earlier driver left.
-    pub(super) fn advance(&mut self, roster: &Roster, books: &mut dyn Books, now_ns: u64) {
+    pub(super) fn advance(&mut self, roster: &Roster, books: &mut dyn Books, now: Monotonic) {
         let mut due = Vec::new();
-        for (member, until_ns) in &mut self.stale {
-            let until_ns = *until_ns.get_or_insert(now_ns + STALE_NS);
-            if until_ns <= now_ns {
+        for (member, until) in &mut self.stale {
+            let until = *until.get_or_insert(now + STALE_NS);
+            if until <= now {
                 due.push(*member);
             }
         }
@@ -226,10 +227,10 @@ impl Gauges {
             // If the earlier driver left marks, the sweep waits. The marks keep new requests from
             // overtaking the queued ones until those have been queued again. spec: que-8
             let awaits_waiters = books.remote_ids().contains(&HAS_MARKS);
-            self.sweep_ns = Some(now_ns + if awaits_waiters { STALE_NS } else { 0 });
+            self.sweep_at = Some(now + if awaits_waiters { STALE_NS } else { 0 });
         }
         // The sweep rewrites every remote weight from the gauges, which clears the leftovers.
-        if self.sweep_ns.take_if(|due_ns| *due_ns <= now_ns).is_some() {
+        if self.sweep_at.take_if(|at| *at <= now).is_some() {
             for id in books.remote_ids() {
                 self.store(id, books);
             }

@@ -34,7 +34,7 @@ mod schedule;
 use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_admit::exact::{Claim, Counter, Hold};
-use gabion_rule::Key;
+use gabion_rule::{ClusterTime, Key, Monotonic};
 use gabion_wire::Message;
 
 use super::{Books, Settled, Step, send};
@@ -78,17 +78,17 @@ pub(super) struct Ledger {
     /// `asked`, so they cost nothing until something changes.
     asleep: BTreeSet<(u64, Counter)>,
     /// When to wake each sleeping counter that waits for quota.
-    alarms: BTreeSet<(u64, Counter)>,
+    alarms: BTreeSet<(Monotonic, Counter)>,
     /// The grants without a channel, by the time at which they end.
-    orphans: BTreeSet<(u64, Counter, AskId)>,
+    orphans: BTreeSet<(Monotonic, Counter, AskId)>,
     /// The number of asks and grants in all accounts.
     records: usize,
     /// The number of records so far, which orders them by arrival.
     arrivals: u64,
     /// When the counters in `asked` are next due.
-    retry_ns: u64,
+    retry_at: Monotonic,
     /// When the holders of grants are next pinged.
-    ping_ns: u64,
+    ping_at: Monotonic,
 }
 
 impl Ledger {
@@ -149,7 +149,7 @@ impl Ledger {
                     member: from,
                     hits: charged_grant
                         .map_or(0, |grant| if cost > 0 { cost } else { grant.claim.hits }),
-                    at_ns,
+                    at: ClusterTime::from_nanos(at_ns),
                     counts,
                 };
                 step.books.settle(counter, settled);
@@ -184,9 +184,9 @@ impl Ledger {
         let sleeping = self
             .asleep
             .range(counters)
-            .take_while(|(slot, _)| *slot == id);
-        for (slot, counter) in Vec::from_iter(sleeping.copied()) {
-            self.asleep.remove(&(slot, counter));
+            .take_while(|(other, _)| *other == id);
+        for (_, counter) in Vec::from_iter(sleeping.copied()) {
+            self.asleep.remove(&(id, counter));
             self.asked.insert(counter);
         }
     }
@@ -221,7 +221,7 @@ impl Ledger {
     fn add(&mut self, id: AskId, claim: Claim, is_inherited: bool, step: &mut Step<'_>) {
         self.remove(claim.counter, id, step.books);
         if self.accounts.is_empty() {
-            self.ping_ns = step.times.mono_ns + PING_NS;
+            self.ping_at = step.times.mono + PING_NS;
         }
         self.records += 1;
         self.arrivals += 1;
@@ -287,8 +287,8 @@ impl Ledger {
                 // No report may end an orphan, since its holder could not be told.
                 let hold = Hold::Response;
                 self.add(orphan, Claim { hold, ..claim }, true, step);
-                let until_ns = step.times.mono_ns + ORPHAN_NS;
-                self.orphans.insert((until_ns, claim.counter, orphan));
+                let until = step.times.mono + ORPHAN_NS;
+                self.orphans.insert((until, claim.counter, orphan));
             }
             self.remove(claim.counter, id, step.books);
         }
@@ -296,24 +296,24 @@ impl Ledger {
 
     /// Answers what can be answered, and pings the members whose death would change an answer.
     pub(super) fn answer(&mut self, step: &mut Step<'_>) {
-        let now_ns = step.times.mono_ns;
+        let now = step.times.mono;
         let mut pinged = BTreeSet::new();
-        while let Some(&(until_ns, counter, id)) = self.orphans.first()
-            && until_ns <= now_ns
+        while let Some(&(until, counter, id)) = self.orphans.first()
+            && until <= now
         {
             self.orphans.pop_first();
             self.remove(counter, id, step.books);
         }
-        while let Some(&(due_ns, counter)) = self.alarms.first()
-            && due_ns <= now_ns
+        while let Some(&(due, counter)) = self.alarms.first()
+            && due <= now
         {
             self.alarms.pop_first();
             self.wake(slot_id(counter));
         }
         // This runs at every step, but rival owners are pinged at most once per `RETRY_NS`.
-        let has_paused = now_ns >= self.retry_ns;
+        let has_paused = now >= self.retry_at;
         if has_paused {
-            self.retry_ns = now_ns + RETRY_NS;
+            self.retry_at = now + RETRY_NS;
         }
         let mut asked = std::mem::take(&mut self.asked);
         asked.retain(|counter| match self.may_answer(*counter, step) {
@@ -327,8 +327,8 @@ impl Ledger {
             }
         });
         self.asked = asked;
-        if now_ns >= self.ping_ns {
-            self.ping_ns = now_ns + PING_NS;
+        if now >= self.ping_at {
+            self.ping_at = now + PING_NS;
             let grants = self.accounts.values().flat_map(|a| a.grants.keys());
             pinged.extend(grants.map(|(holder, _)| *holder));
         }
@@ -381,9 +381,9 @@ impl Ledger {
             // A slot that was freed before the watch began would go unnoticed.
             Next::Slot => step.books.watch(id) && step.books.own_slots(id) == own_slots,
             Next::After(wait_ns) => {
-                self.alarms.remove(&(account.alarm_ns, counter));
-                account.alarm_ns = step.times.mono_ns + wait_ns.clamp(1, SLEEP_MAX_NS);
-                self.alarms.insert((account.alarm_ns, counter));
+                self.alarms.remove(&(account.alarm_at, counter));
+                account.alarm_at = step.times.mono + wait_ns.clamp(1, SLEEP_MAX_NS);
+                self.alarms.insert((account.alarm_at, counter));
                 true
             }
         };
@@ -395,12 +395,12 @@ impl Ledger {
 
     /// When `answer` is next due. Orphans have no deadline of their own, and are checked at least
     /// as often as the pings are due.
-    pub(super) fn deadline_ns(&self) -> Option<u64> {
+    pub(super) fn deadline(&self) -> Option<Monotonic> {
         if !self.asked.is_empty() {
-            Some(self.retry_ns)
+            Some(self.retry_at)
         } else if !self.accounts.is_empty() {
-            let alarm_ns = self.alarms.first().map_or(u64::MAX, |(due_ns, _)| *due_ns);
-            Some(self.ping_ns.min(alarm_ns))
+            let alarm_at = self.alarms.first().map_or(Monotonic::MAX, |(due, _)| *due);
+            Some(self.ping_at.min(alarm_at))
         } else {
             None
         }

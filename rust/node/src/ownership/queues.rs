@@ -42,6 +42,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_admit::exact::{Claim, Counter, Ending, Lapse, Ruling};
 use gabion_admit::queue::{Exit, Queueing};
+use gabion_rule::Monotonic;
 
 use super::Step;
 use super::ask_id::Tag;
@@ -71,11 +72,11 @@ pub(super) struct Queues {
     /// The lines whose front may have changed.
     unbalanced: BTreeSet<LineId>,
     /// The time and the ticket of each waiter's next timer, which `rearm` sets.
-    timers: BTreeSet<(u64, u64)>,
+    timers: BTreeSet<(Monotonic, u64)>,
     /// When each paused line asks again.
-    pauses: BTreeSet<(u64, LineId)>,
+    pauses: BTreeSet<(Monotonic, LineId)>,
     /// When every wait ends, because the member stops.
-    closing_ns: Option<u64>,
+    closing_at: Option<Monotonic>,
     /// Set during a recall.
     recall: Option<Recall>,
     /// Counts the holders of each mark.
@@ -129,10 +130,10 @@ impl Queues {
     /// How many waiters of each lane ask. An owner that shares out quota must see all waiters,
     /// since a new window serves many at once. Slots come free one by one, so a few asks are
     /// enough. A paused line asks for nothing.
-    fn front(&self, id: LineId, now_ns: u64) -> Option<usize> {
+    fn front(&self, id: LineId, now: Monotonic) -> Option<usize> {
         let line = self.lines.get(&id)?;
         let (_, limit) = id;
-        Some(if now_ns < line.paused_until_ns {
+        Some(if now < line.paused_until {
             0
         } else if line.is_contended && line.asks_with_front {
             (limit / SLOTS_PER_ASK).clamp(1, ASKS_MAX) as usize
@@ -155,8 +156,8 @@ impl Queuer<'_, '_> {
             let rulings = vec![Ruling::Local(Lapse::Overloaded); claims.len()];
             return self.asker.rule(ticket, rulings);
         }
-        let until_ns = self.step.times.mono_ns.saturating_add(patience_ns);
-        self.proceed(Waiter::new(ticket, claims, queueing, until_ns));
+        let deadline = self.step.times.mono.saturating_add(patience_ns);
+        self.proceed(Waiter::new(ticket, claims, queueing, deadline));
     }
 
     /// Puts a request into the next line in which it has no turn, or else hands it to the asker.
@@ -172,7 +173,7 @@ impl Queuer<'_, '_> {
         }
         let turns = waiter.needs.iter().map(Need::ruling).collect();
         let claims = waiter.needs.iter().map(|need| need.claim).collect();
-        let patience_ns = waiter.until_ns.saturating_sub(self.step.times.mono_ns);
+        let patience_ns = waiter.deadline.nanos_since(self.step.times.mono);
         self.asker
             .ask(waiter.ticket, claims, turns, patience_ns, self.step);
     }
@@ -185,7 +186,7 @@ impl Queuer<'_, '_> {
         }
         let id = waiter.line();
         let ticket = waiter.ticket;
-        let end_of_grace_ns = self.end_of_grace_ns();
+        let end_of_grace = self.end_of_grace();
         let line = self.queues.lines.entry(id).or_default();
         let is_contended = line.is_contended;
         // A crowded member still lets a request find out if its key is free, but not wait.
@@ -196,12 +197,8 @@ impl Queuer<'_, '_> {
         };
         line.asks_with_front |= waiter.need().is_for_slot();
         let is_beyond_size = line.push(waiter.position());
-        waiter.turn_ns = NEVER;
-        waiter.grace_ns = if is_beyond_size {
-            end_of_grace_ns
-        } else {
-            NEVER
-        };
+        waiter.turn_at = NEVER;
+        waiter.grace_until = if is_beyond_size { end_of_grace } else { NEVER };
         let is_returning = std::mem::take(&mut waiter.is_returning);
         let has_lacked_quota = std::mem::take(&mut waiter.has_lacked_quota);
         self.queues.waiters.insert(ticket, waiter);
@@ -307,7 +304,7 @@ impl Queuer<'_, '_> {
             return;
         }
         for id in std::mem::take(&mut self.queues.unbalanced) {
-            let Some(front) = self.queues.front(id, self.step.times.mono_ns) else {
+            let Some(front) = self.queues.front(id, self.step.times.mono) else {
                 continue;
             };
             while let Some((ticket, next)) = self.next_move(id, front) {
@@ -322,7 +319,7 @@ impl Queuer<'_, '_> {
 
     /// Sends or withdraws a waiter's ask.
     ///
-    /// `turn_ns` is when an unanswered ask lapses. An `early_grant` is a grant of quota that the
+    /// `turn_at` is when an unanswered ask lapses. An `early_grant` is a grant of quota that the
     /// waiter cannot use until this member's own counter has room, and is given back with the ask.
     /// With `AskFirst`, the owner puts the ask before the others of its lane, which are for newer
     /// requests.
@@ -332,12 +329,12 @@ impl Queuer<'_, '_> {
         };
         let claim_id = (ticket, waiter.current);
         if next == Move::Withdraw {
-            waiter.turn_ns = NEVER;
+            waiter.turn_at = NEVER;
             waiter.early_grant = None;
             self.asker.withdraw(claim_id, Ending::Unused, self.step);
         } else {
             let times = self.step.times;
-            waiter.turn_ns = times.mono_ns + times.timeout.max_ns;
+            waiter.turn_at = times.mono + times.timeout.max_ns;
             let tag = Tag {
                 tenant: waiter.position().tenant,
                 is_first: next == Move::AskFirst,
@@ -352,7 +349,7 @@ impl Queuer<'_, '_> {
     /// removed, and releases its mark.
     fn take(&mut self, ticket: u64) -> Option<Waiter> {
         let mut waiter = self.queues.waiters.remove(&ticket)?;
-        self.queues.timers.remove(&(waiter.due_ns, ticket));
+        self.queues.timers.remove(&(waiter.due, ticket));
         let id = waiter.line();
         let line = self.queues.lines.get_mut(&id)?;
         line.remove(waiter.position());
@@ -395,9 +392,9 @@ impl Queuer<'_, '_> {
     /// told to wait for 1 s.
     fn refuse(&mut self, waiter: Waiter, exit: Exit) {
         let line = self.queues.lines.get(&waiter.line());
-        let now_ns = self.step.times.mono_ns;
-        let wait_ns = match line.and_then(|line| line.expected_ns) {
-            Some(served_ns) if served_ns > now_ns => served_ns - now_ns,
+        let now = self.step.times.mono;
+        let wait_ns = match line.and_then(|line| line.expected_at) {
+            Some(served_at) if served_at > now => served_at - now,
             _ => SECOND,
         };
         let ruling = exit.ruling(&waiter.need().claim, wait_ns);
@@ -407,7 +404,7 @@ impl Queuer<'_, '_> {
     /// Forgets a request whose client has left, or whose claims its adapter has ended.
     pub(super) fn leave(&mut self, ticket: u64) {
         // A recalled request's old claims end when it comes back, and the last one ends the recall.
-        self.queues.note_return(ticket, self.step.times.mono_ns);
+        self.queues.note_return(ticket, self.step.times.mono);
         if let Some(mut waiter) = self.take(ticket) {
             self.withdraw_all(&mut waiter);
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use gabion_admit::exact::Claim;
 use gabion_admit::queue::Queueing;
+use gabion_rule::Monotonic;
 
 use super::{Books, ExactStatus, Ownership, Times};
 
@@ -36,9 +37,9 @@ impl Ownership {
         self.with_queues(books, times, |queuer| queuer.recall());
     }
 
-    /// Makes every wait time out by this monotonic time, because the member is stopping.
-    pub fn close_queues(&mut self, mono_ns: u64) {
-        self.queues.close(mono_ns);
+    /// Makes every wait time out by `deadline`, because the member is stopping.
+    pub fn close_queues(&mut self, deadline: Monotonic) {
+        self.queues.close(deadline);
     }
 
     /// Whether the driver may sleep, because only a message, a change of a slot or a deadline can

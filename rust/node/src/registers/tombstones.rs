@@ -18,14 +18,14 @@
 
 use std::collections::BTreeMap;
 
-use gabion_rule::Key;
+use gabion_rule::{Key, Monotonic};
 use gabion_wire::{KeyReset, Retirement, Tombstone};
 
 use super::Merged;
 use crate::Now;
 use crate::denials::ban_of;
 use crate::incarnation::Ranges;
-use crate::limits::{MAX_BANS, MAX_LIMITERS, MS, SECOND};
+use crate::limits::{MAX_BANS, MAX_LIMITERS, SECOND};
 use crate::retirement::{RetainedLimiter, Subject, of_limiter, of_range};
 
 /// How long a tombstone must look expired before it is dropped, since the clock may be wrong.
@@ -35,8 +35,8 @@ const LINGER_NS: u64 = 60 * SECOND;
 struct Entry {
     /// Its position in the register log.
     pos: u64,
-    /// The monotonic time since which it has looked expired.
-    expired_since_ns: Option<u64>,
+    /// Since when it has looked expired.
+    expired_since: Option<Monotonic>,
 }
 
 /// How a tombstone's state has changed.
@@ -58,17 +58,17 @@ impl Entry {
             Tombstone::Reset(reset) => reset.until_ms,
             Tombstone::Retirement(retirement) => retirement.until_ms,
         };
-        let looks_expired = until_ms < now.cluster_ns / MS;
-        match self.expired_since_ns {
+        let looks_expired = until_ms < now.cluster.as_millis();
+        match self.expired_since {
             None if looks_expired => {
-                self.expired_since_ns = Some(now.mono_ns);
+                self.expired_since = Some(now.mono);
                 Some(Expiry::Lingers)
             }
             Some(_) if !looks_expired => {
-                self.expired_since_ns = None;
+                self.expired_since = None;
                 Some(Expiry::Revived)
             }
-            Some(since_ns) if now.mono_ns >= since_ns + LINGER_NS => Some(Expiry::Dropped),
+            Some(since) if now.mono >= since + LINGER_NS => Some(Expiry::Dropped),
             _ => None,
         }
     }
@@ -187,7 +187,7 @@ impl Tombstones {
             new,
             Entry {
                 pos,
-                expired_since_ns: None,
+                expired_since: None,
             },
         );
         Ok((new, positions))
@@ -279,6 +279,8 @@ impl Tombstones {
 
 #[cfg(test)]
 mod tests {
+    use gabion_rule::ClusterTime;
+
     use super::*;
     use crate::limits::MAX_TOMBSTONES;
 
@@ -294,7 +296,8 @@ mod tests {
                 until_ms: 5,
             })
         };
-        let (mut set, max) = (Tombstones::new(MAX_TOMBSTONES), MAX_TOMBSTONES as u64);
+        let mut set = Tombstones::new(MAX_TOMBSTONES);
+        let max = MAX_TOMBSTONES as u64;
         (0..max).for_each(|n| assert_eq!(set.insert(reset(n, 5), n), Ok((reset(n, 5), vec![]))));
         assert_eq!(set.insert(reset(max, 5), max), Err(Merged::Refused));
         assert_eq!(set.insert(reset(7, 4), max), Err(Merged::Older));
@@ -302,14 +305,11 @@ mod tests {
         // The clock is wrong at first, and then corrected.
         for (step, cluster_ns) in (0..).zip([SECOND, 0, SECOND, SECOND]) {
             assert_eq!(set.resets_left(), 0);
-            let mono_ns = step * LINGER_NS;
-            set.expire(
-                Now {
-                    mono_ns,
-                    cluster_ns,
-                },
-                |_, _, _| {},
-            );
+            let now = Now {
+                mono: Monotonic::from_nanos(step * LINGER_NS),
+                cluster: ClusterTime::from_nanos(cluster_ns),
+            };
+            set.expire(now, |_, _, _| {});
         }
         assert!(set.is_empty() && set.resets_left() == MAX_TOMBSTONES);
     }

@@ -16,6 +16,7 @@
 //! around broken links.
 // defines: dis-10
 
+use gabion_rule::Monotonic;
 use gabion_wire::{Digest, Origin, Scope};
 
 use crate::context::Context;
@@ -23,8 +24,8 @@ use crate::forwarding::Forwarding;
 use crate::limits::SECOND;
 use crate::membership::Membership;
 use crate::membership::link::Link;
-use crate::repair::Repairer;
 use crate::repair::state::Session;
+use crate::repair::{Repairer, Subject, Summary};
 use crate::store::origins::OriginIdx;
 use crate::store::{Backoff, OriginSum, low_half};
 
@@ -141,7 +142,7 @@ impl Repairer {
     /// The next digest of a departed origin that no peer with a lower node id is serving. The
     /// announcer keeps the place in the walk over all epoch groups and their origins. spec: rep-10
     fn next_departed_digest(&mut self, membership: &Membership, cx: &Context) -> Option<Digest> {
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         for _ in 0..FOREIGN_STEPS {
             let index = std::mem::take(&mut self.announcer.next_origin);
             let Some((group_id, group)) = cx.cells.group_after(self.announcer.after) else {
@@ -155,7 +156,7 @@ impl Repairer {
             let lasting = cx.is_lasting(group.limiter, group.epoch);
             self.announcer.next_origin = index + 1;
             let served =
-                now < sum.served_at_ns + SERVED_FOR_NS && Self::still_serves(&sum, membership);
+                now < sum.served_at + SERVED_FOR_NS && Self::still_serves(&sum, membership);
             let gone = cx
                 .cells
                 .origins()
@@ -179,15 +180,15 @@ impl Repairer {
         membership: &Membership,
         cx: &Context,
     ) {
-        let now = cx.now.mono_ns;
-        if now >= self.announcer.until_ns {
+        let now = cx.now.mono;
+        if now >= self.announcer.until {
             // With forwarding, whole digests cover the departed origins.
             self.announcer.digest = if forwarding.is_active() {
                 None
             } else {
                 self.next_departed_digest(membership, cx)
             };
-            self.announcer.until_ns = now + cx.t.idle_heartbeat_ns;
+            self.announcer.until = now + cx.t.idle_heartbeat_ns;
         }
     }
 
@@ -196,7 +197,7 @@ impl Repairer {
     fn still_serves(sum: &OriginSum, membership: &Membership) -> bool {
         membership.links().iter().filter(|l| l.is_up()).any(|l| {
             l.origin().is_some_and(|o| o.node == sum.served_by)
-                && l.up_since_ns() <= Some(sum.served_at_ns)
+                && l.up_since() <= Some(sum.served_at)
         })
     }
 
@@ -231,14 +232,19 @@ impl Repairer {
         if !cx.cells.accepts(group, origin) {
             return;
         }
-        let now = cx.now.mono_ns;
-        if Self::held_digest(group, origin, cx) == Some((rows, hash)) {
+        let now = cx.now.mono;
+        if Self::held_digest(group, origin, cx) == Some(Summary { rows, hash }) {
             cx.stats.digests_matched += 1;
             if let Some(backoff) = Self::backoff(group, origin, cx) {
                 *backoff = Backoff::default();
             }
             // The digests match, so a pending repair is unnecessary.
-            self.repairs.cancel(link_id, (limiter, scope.epoch, origin));
+            let subject = Subject {
+                limiter,
+                epoch: scope.epoch,
+                origin,
+            };
+            self.repairs.cancel(link_id, subject);
             // That peer announces this third origin, so this member can stop doing so.
             if !direct && sender.node < cx.me.node {
                 Self::mark_served(group, origin, sender.node, now, cx);
@@ -258,13 +264,19 @@ impl Repairer {
 
     /// The row count and hash of the counts of `origin` in an epoch group; `None` if the epoch
     /// group is gone.
-    pub(super) fn held_digest(group: u32, origin: Origin, cx: &Context) -> Option<(u32, u64)> {
+    pub(super) fn held_digest(group: u32, origin: Origin, cx: &Context) -> Option<Summary> {
         let s = cx.cells.group(group)?;
         if origin == cx.me {
-            return Some((s.own_rows, s.own_sum));
+            return Some(Summary {
+                rows: s.own_rows,
+                hash: s.own_sum,
+            });
         }
         let held = cx.cells.origins().find(origin).and_then(|o| s.origin(o));
-        Some(held.map_or((0, 0), |held| (held.rows, held.sum)))
+        Some(held.map_or_else(Summary::default, |held| Summary {
+            rows: held.rows,
+            hash: held.sum,
+        }))
     }
 
     /// Resets the backoff for a member that has reconnected, since earlier replies may have been
@@ -278,13 +290,13 @@ impl Repairer {
     }
 
     /// Records the node id of the peer that announces a departed origin's digest; 0 for none.
-    fn mark_served(group: u32, origin: Origin, by: u64, now: u64, cx: &mut Context) {
+    fn mark_served(group: u32, origin: Origin, by: u64, now: Monotonic, cx: &mut Context) {
         let Some(idx) = cx.cells.origins().find(origin) else {
             return;
         };
         if let Some(sum) = cx.cells.held_sum(group, idx) {
             sum.served_by = by;
-            sum.served_at_ns = now;
+            sum.served_at = now;
         }
     }
 
@@ -307,15 +319,19 @@ impl Repairer {
         hash: u64,
         cx: &mut Context,
     ) {
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         let base = cx.t.repair_backoff_ns;
-        let (held, _) = Self::held_digest(group, origin, cx).unwrap_or_default();
+        let held = Self::held_digest(group, origin, cx).map_or(0, |held| held.rows);
         // A saturated epoch group has lost counts to a full store, and would lose them again.
         let full = self.repairs.is_full() || cx.cells.is_saturated(group);
         let Some(s) = cx.cells.group(group) else {
             return;
         };
-        let subject = (s.limiter, s.epoch, origin);
+        let subject = Subject {
+            limiter: s.limiter,
+            epoch: s.epoch,
+            origin,
+        };
         let queued = self.repairs.contains(subject);
         let Some(backoff) = Self::backoff(group, origin, cx) else {
             return;
@@ -323,15 +339,16 @@ impl Repairer {
         // A peer that evicted rows never matches, and has nothing new until its digest changes.
         let futile =
             rows < held && backoff.doublings == MAX_DOUBLINGS && backoff.hash == low_half(hash);
-        if now < backoff.next_ns || full || queued || futile {
+        if now < backoff.next_at || full || queued || futile {
             cx.stats.repairs_backed_off += 1;
             return;
         }
         // The wait is set as if the repair will change nothing. `repair_ended` shortens it if the
         // repair raises counts or gets no reply.
         backoff.hash = low_half(hash);
-        backoff.next_ns = now + (base << backoff.doublings);
+        backoff.next_at = now + (base << backoff.doublings);
         backoff.doublings = (backoff.doublings + 1).min(MAX_DOUBLINGS);
-        self.repairs.push(link_id, subject, (rows, hash), held);
+        self.repairs
+            .push(link_id, subject, Summary { rows, hash }, held);
     }
 }

@@ -21,8 +21,8 @@ use crate::forwarding::{Forwarding, Update};
 use crate::limits::MAX_JOBS_PER_LINK;
 use crate::membership::Membership;
 use crate::membership::link::Link;
-use crate::repair::Repairer;
 use crate::repair::state::{ALL, Job, REPAIR_BATCH_ROWS, WholeList};
+use crate::repair::{Repairer, Subject, Summary};
 use crate::store::origins::NO_ORIGIN;
 
 /// Most whole digests in one exchange, and in one frame. spec: dis-6
@@ -125,6 +125,12 @@ impl Repairer {
         (rows > 0).then_some(Digest { scope, rows, hash })
     }
 
+    /// The row count and hash of all origins' counts in an epoch group.
+    pub(super) fn held_whole(group: u32, cx: &Context) -> Summary {
+        let (rows, hash) = cx.cells.whole_of(group, cx.me);
+        Summary { rows, hash }
+    }
+
     /// Compares a peer's whole digest. A mismatch queues a reply and a repair.
     pub(crate) fn on_whole_digest(
         &mut self,
@@ -146,53 +152,55 @@ impl Repairer {
         let Ok(group) = cx.cells.group_or_new(limiter, scope.epoch) else {
             return;
         };
-        let held = cx.cells.whole_of(group, cx.me);
+        let held = Self::held_whole(group, cx);
+        let announced = Summary { rows, hash };
         let name = (limiter, scope.epoch);
-        if held == (rows, hash) {
+        if held == announced {
             cx.stats.digests_matched += 1;
             self.waits.remove(&name);
             return;
         }
         cx.stats.digests_mismatched += 1;
-        let (held_rows, _) = held;
+
         let answers = &mut self.sessions[link_id].answers;
         // A reply is never answered, or two members that differ would exchange digests for ever.
-        if !whole.answer && held_rows > 0 && answers.len() < ANSWERS_MAX && !answers.contains(&name)
+        if !whole.answer && held.rows > 0 && answers.len() < ANSWERS_MAX && !answers.contains(&name)
         {
             answers.push_back(name);
         }
         if rows > 0 {
-            self.want_whole(link_id, group, name, held, (rows, hash), cx);
+            let subject = Subject::whole(limiter, scope.epoch);
+            self.want_whole(link_id, group, subject, held, announced, cx);
         }
     }
 
     /// Queues a repair of all origins, unless it is backed off or would be futile. `held` and
-    /// `announced` are this member's and the peer's digest, each a row count and a hash.
+    /// `announced` are this member's and the peer's digest.
     fn want_whole(
         &mut self,
         link_id: usize,
         group: u32,
-        name: (u16, u64),
-        held: (u32, u64),
-        announced: (u32, u64),
+        subject: Subject,
+        held: Summary,
+        announced: Summary,
         cx: &mut Context,
     ) {
-        let (limiter, epoch) = name;
-        let (held_rows, _) = held;
-        let (announced_rows, _) = announced;
-        let now = cx.now.mono_ns;
-        let queued = self.repairs.contains((limiter, epoch, ALL));
+        let now = cx.now.mono;
+        let queued = self.repairs.contains(subject);
         // A saturated epoch group has lost counts to a full store, and would lose them again.
         let full = self.repairs.is_full() || cx.cells.is_saturated(group);
-        let wait = self.waits.entry(name).or_default();
+        let wait = self
+            .waits
+            .entry((subject.limiter, subject.epoch))
+            .or_default();
         // If this member's digest is the same as at the last repair, that repair brought nothing.
         let fruitless = if wait.held == held {
             wait.fruitless.saturating_add(1)
         } else {
             0
         };
-        let futile = fruitless > FRUITLESS_MAX && announced_rows < held_rows;
-        if now < wait.next_ns || queued || full || futile {
+        let futile = fruitless > FRUITLESS_MAX && announced.rows < held.rows;
+        if now < wait.next_at || queued || full || futile {
             cx.stats.repairs_backed_off += 1;
             return;
         }
@@ -200,9 +208,8 @@ impl Repairer {
         wait.held = held;
         // With the default of 2 s, the wait is 0.5 s, or 1 s after a fruitless repair.
         let base = cx.t.repair_backoff_ns / 4;
-        wait.next_ns = now + (base << fruitless.min(DOUBLINGS));
-        self.repairs
-            .push(link_id, (limiter, epoch, ALL), announced, held_rows);
+        wait.next_at = now + (base << fruitless.min(DOUBLINGS));
+        self.repairs.push(link_id, subject, announced, held.rows);
     }
 
     /// Queues a peer's request for the rows of all origins. A request for an epoch group that is
@@ -243,7 +250,7 @@ impl Repairer {
         while session.jobs.front().is_some_and(Job::is_whole)
             && forwarding.queued_packets(link.id()) < ANSWER_QUEUE
         {
-            let tokens = session.repair_tokens(cx.now.mono_ns, cx.t.repair_rows_per_second);
+            let tokens = session.repair_tokens(cx.now.mono, cx.t.repair_rows_per_second);
             if tokens == 0 {
                 return;
             }
@@ -322,7 +329,7 @@ impl Repairer {
 
     /// Whether rows of this limiter and epoch on the link may be the reply to a whole request.
     pub(crate) fn is_answer(&self, link_id: usize, limiter: u16, epoch: u64) -> bool {
-        self.repairs.awaits(link_id, (limiter, epoch, ALL))
+        self.repairs.awaits(link_id, Subject::whole(limiter, epoch))
     }
 
     /// Credits forwarded rows to the whole repair that is waiting for them, if any. `raised` is how
@@ -336,7 +343,13 @@ impl Repairer {
         membership: &Membership,
         cx: &Context,
     ) {
-        self.repair_progressed(link_id, (limiter, epoch, ALL), raised, membership, cx);
+        self.repair_progressed(
+            link_id,
+            Subject::whole(limiter, epoch),
+            raised,
+            membership,
+            cx,
+        );
     }
 
     /// Drops the backoff state of expired epochs.

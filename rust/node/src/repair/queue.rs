@@ -5,12 +5,14 @@
 //! arriving. Every peer may hold the rows of a third member, so those are fetched from one peer at
 //! a time. Otherwise a joining member would get each row from all of them.
 
+use gabion_rule::Monotonic;
 use gabion_wire::Origin;
 
 use crate::frame::SUMS_PER_REQUEST;
 use crate::limits::{MAX_REPAIRS, MS, SECOND};
 use crate::renumbering::Renumbering;
 use crate::repair::state::ALL;
+use crate::repair::{Subject, Summary};
 use crate::stats::NodeStats;
 
 /// The target number of rows per partition.
@@ -23,9 +25,6 @@ const UNANSWERED_MAX: u32 = 5;
 const RETRY_DELAY_NS: u64 = 50 * MS;
 /// How many peers a starting member asks, in turn, for the digests of all origins.
 const PEERS_ASKED: u32 = 3;
-
-/// What a repair is for: limiter, epoch and origin.
-type Subject = (u16, u64, Origin);
 
 /// A digest that did not match, to be repaired from one peer.
 #[derive(Debug)]
@@ -42,11 +41,11 @@ pub(super) struct Repair {
     active: bool,
     /// Attempts that got no reply, and the earliest time for the next one.
     unanswered: u32,
-    retry_at_ns: u64,
+    retry_at: Monotonic,
     /// When the latest request was sent; 0 before the first.
-    asked_ns: u64,
+    asked_at: Monotonic,
     /// When the current request counts as finished, unless more rows arrive.
-    quiet_ns: u64,
+    quiet_at: Monotonic,
     /// Whether any row has arrived in reply.
     answered: bool,
     /// How many counts it has raised.
@@ -54,7 +53,7 @@ pub(super) struct Repair {
     /// The peer announced fewer rows than this member holds, so it may have nothing to send.
     peer_has_fewer: bool,
     /// The rows and hash that the peer announced.
-    pub(super) announced: (u32, u64),
+    pub(super) announced: Summary,
 }
 
 impl Repair {
@@ -72,23 +71,25 @@ impl Repair {
             next: 0,
             active: false,
             unanswered: 0,
-            retry_at_ns: 0,
-            asked_ns: 0,
-            quiet_ns: 0,
+            retry_at: Monotonic::ZERO,
+            asked_at: Monotonic::ZERO,
+            quiet_at: Monotonic::ZERO,
             answered: false,
             raised: 0,
             peer_has_fewer: false,
-            announced: (0, 0),
+            announced: Summary::default(),
         }
     }
 
     fn is_of(&self, subject: Subject) -> bool {
-        (self.limiter, self.epoch, self.origin) == subject
+        self.limiter == subject.limiter
+            && self.epoch == subject.epoch
+            && self.origin == subject.origin
     }
 
     /// Whether a request has been sent.
     fn is_asked(&self) -> bool {
-        self.active && self.asked_ns > 0
+        self.active && self.asked_at > Monotonic::ZERO
     }
 
     fn parts(&self) -> u32 {
@@ -97,13 +98,13 @@ impl Repair {
 
     /// Schedules a retry if there was no reply, since a frame may have been lost. False if the
     /// repair is over. spec: rep-9
-    fn schedule_retry(&mut self, now_ns: u64) -> bool {
+    fn schedule_retry(&mut self, now: Monotonic) -> bool {
         // Only partitions that differ get a reply, and a peer with fewer rows may have none in
         // them. Its silence is therefore no sign of loss.
         if self.answered || self.peer_has_fewer || self.unanswered >= UNANSWERED_MAX {
             return false;
         }
-        self.retry_at_ns = now_ns + (RETRY_DELAY_NS << self.unanswered);
+        self.retry_at = now + (RETRY_DELAY_NS << self.unanswered);
         self.unanswered += 1;
         self.start_over();
         true
@@ -114,17 +115,17 @@ impl Repair {
         self.active = false;
         self.answered = false;
         self.next = 0;
-        self.asked_ns = 0;
+        self.asked_at = Monotonic::ZERO;
     }
 
     /// Whether partitions remain to be requested, and the reply to the previous batch has ended.
-    fn has_request(&self, now_ns: u64) -> bool {
-        self.active && self.next < self.parts() && now_ns >= self.due_ns()
+    fn has_request(&self, now: Monotonic) -> bool {
+        self.active && self.next < self.parts() && now >= self.due_at()
     }
 
     /// Whether the reply to its last request has ended.
-    fn is_over(&self, now_ns: u64) -> bool {
-        self.active && self.next >= self.parts() && now_ns >= self.due_ns()
+    fn is_over(&self, now: Monotonic) -> bool {
+        self.active && self.next >= self.parts() && now >= self.due_at()
     }
 
     /// How soon the same digest may be repaired again; `None` when asking again would not help, and
@@ -141,11 +142,11 @@ impl Repair {
     }
 
     /// When it sends its next request, or ends.
-    fn due_ns(&self) -> u64 {
-        if self.asked_ns == 0 {
-            return 0;
+    fn due_at(&self) -> Monotonic {
+        if self.asked_at == Monotonic::ZERO {
+            return Monotonic::ZERO;
         }
-        self.quiet_ns.min(self.asked_ns + LAST_ROW_NS)
+        self.quiet_at.min(self.asked_at + LAST_ROW_NS)
     }
 }
 
@@ -155,7 +156,7 @@ pub(crate) struct Repairs {
     queue: Vec<Repair>,
     /// Peers asked for the digests of all origins since this member was last alone, and when.
     lists_asked: u32,
-    list_asked_ns: u64,
+    list_asked_at: Monotonic,
 }
 
 impl Repairs {
@@ -182,18 +183,21 @@ impl Repairs {
             .any(|r| r.link == link && r.is_asked() && r.is_of(subject))
     }
 
-    /// Queues a repair for a digest (rows, hash) of which this member holds `held` rows.
-    pub(crate) fn push(&mut self, link: usize, subject: Subject, announced: (u32, u64), held: u32) {
-        let (limiter, epoch, origin) = subject;
-        let (announced_rows, _) = announced;
+    /// Queues a repair for a digest of which this member holds `held` rows.
+    pub(super) fn push(&mut self, link: usize, subject: Subject, announced: Summary, held: u32) {
+        let Subject {
+            limiter,
+            epoch,
+            origin,
+        } = subject;
         // Partitions of a whole repair are sized for whichever member holds more rows.
         let rows = if origin == ALL {
-            announced_rows.max(held)
+            announced.rows.max(held)
         } else {
-            announced_rows
+            announced.rows
         };
         self.queue.push(Repair {
-            peer_has_fewer: announced_rows < held,
+            peer_has_fewer: announced.rows < held,
             announced,
             ..Repair::new(link, limiter, epoch, origin, rows)
         });
@@ -226,11 +230,11 @@ impl Repairs {
     }
 
     /// Removes a repair that is over. One that went unanswered is retried a few times first.
-    pub(super) fn pop_ended(&mut self, now_ns: u64, stats: &mut NodeStats) -> Option<Repair> {
+    pub(super) fn pop_ended(&mut self, now: Monotonic, stats: &mut NodeStats) -> Option<Repair> {
         loop {
-            let index = self.queue.iter().position(|r| r.is_over(now_ns))?;
+            let index = self.queue.iter().position(|r| r.is_over(now))?;
             stats.repairs_timed_out += u64::from(!self.queue[index].answered);
-            if !self.queue[index].schedule_retry(now_ns) {
+            if !self.queue[index].schedule_retry(now) {
                 // Whole repairs run from one peer at a time, in order of arrival. `swap_remove`
                 // would let the last overtake the others. spec: dis-8
                 return Some(match self.queue[index].origin {
@@ -273,14 +277,14 @@ impl Repairs {
     pub(super) fn start(
         &mut self,
         active_max: usize,
-        now_ns: u64,
+        now: Monotonic,
         peer_on: impl Fn(usize) -> Option<Origin>,
     ) -> u64 {
         let mut started = 0;
         loop {
             let Some(index) = self
                 .startable(active_max, &peer_on)
-                .find(|index| now_ns >= self.queue[*index].retry_at_ns)
+                .find(|index| now >= self.queue[*index].retry_at)
             else {
                 return started;
             };
@@ -290,33 +294,33 @@ impl Repairs {
     }
 
     /// When a running repair next ends or has a request, or a waiting one can start.
-    pub(super) fn deadline_ns(
+    pub(super) fn deadline(
         &self,
         active_max: usize,
-        now_ns: u64,
+        now: Monotonic,
         peer_on: impl Fn(usize) -> Option<Origin>,
-    ) -> Option<u64> {
+    ) -> Option<Monotonic> {
         // A request that is already due waits only for its link to send, and the link has a
         // deadline of its own for that.
         let running = self
             .active()
-            .filter(|r| !r.has_request(now_ns))
-            .map(Repair::due_ns);
+            .filter(|r| !r.has_request(now))
+            .map(Repair::due_at);
         let waiting = self
             .startable(active_max, &peer_on)
-            .map(|index| self.queue[index].retry_at_ns);
+            .map(|index| self.queue[index].retry_at);
         running.chain(waiting).min()
     }
 
-    pub(super) fn links_with_requests(&self, now_ns: u64) -> impl Iterator<Item = usize> + '_ {
+    pub(super) fn links_with_requests(&self, now: Monotonic) -> impl Iterator<Item = usize> + '_ {
         self.queue
             .iter()
-            .filter(move |r| r.has_request(now_ns))
+            .filter(move |r| r.has_request(now))
             .map(|r| r.link)
     }
 
-    pub(crate) fn has_request(&self, link: usize, now_ns: u64) -> bool {
-        self.links_with_requests(now_ns).any(|other| other == link)
+    pub(crate) fn has_request(&self, link: usize, now: Monotonic) -> bool {
+        self.links_with_requests(now).any(|other| other == link)
     }
 
     /// The next request on a link: its repair, first partition and number of partitions.
@@ -324,20 +328,20 @@ impl Repairs {
         &mut self,
         link: usize,
         rtt_ns: u64,
-        now_ns: u64,
+        now: Monotonic,
     ) -> Option<(&Repair, u32, u32)> {
         let r = self
             .queue
             .iter_mut()
-            .find(|r| r.link == link && r.has_request(now_ns))?;
+            .find(|r| r.link == link && r.has_request(now))?;
         let first = r.next;
         let parts = SUMS_PER_REQUEST.min(r.parts() - r.next);
         r.next += parts;
         // 0 would mean that nothing has been asked.
-        r.asked_ns = now_ns.max(1);
+        r.asked_at = now.max(Monotonic::from_nanos(1));
         // The first row gets a long wait, since the peer must compute its sums. Later rows follow
         // closely.
-        r.quiet_ns = now_ns + (8 * rtt_ns).clamp(200 * MS, FIRST_ROW_NS);
+        r.quiet_at = now + (8 * rtt_ns).clamp(200 * MS, FIRST_ROW_NS);
         Some((r, first, parts))
     }
 
@@ -348,14 +352,14 @@ impl Repairs {
         subject: Subject,
         raised: u64,
         rtt_ns: u64,
-        now_ns: u64,
+        now: Monotonic,
     ) {
         for r in &mut self.queue {
             if r.active && r.link == link && r.is_of(subject) {
                 r.answered = true;
                 r.raised += raised;
                 // The reply counts as ended after four round trips without a row.
-                r.quiet_ns = now_ns + (4 * rtt_ns).max(20 * MS);
+                r.quiet_at = now + (4 * rtt_ns).max(20 * MS);
             }
         }
     }
@@ -364,14 +368,14 @@ impl Repairs {
     ///
     /// A member that has been away learns of the origins that departed meanwhile only by asking. It
     /// asks the first peer at once, and up to two more a second apart.
-    pub(super) fn wants_full_list(&self, now_ns: u64) -> bool {
+    pub(super) fn wants_full_list(&self, now: Monotonic) -> bool {
         self.lists_asked == 0
-            || (self.lists_asked < PEERS_ASKED && now_ns >= self.list_asked_ns + SECOND)
+            || (self.lists_asked < PEERS_ASKED && now >= self.list_asked_at + SECOND)
     }
 
-    pub(super) fn asked_for_full_list(&mut self, now_ns: u64) {
+    pub(super) fn asked_for_full_list(&mut self, now: Monotonic) {
         self.lists_asked += 1;
-        self.list_asked_ns = now_ns;
+        self.list_asked_at = now;
     }
 
     /// Starts asking again, as after a time without peers.
@@ -383,6 +387,17 @@ impl Repairs {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const NOW: Monotonic = Monotonic::from_nanos(1);
+    const ANNOUNCED: Summary = Summary { rows: 10, hash: 0 };
+
+    fn subject(node: u64) -> Subject {
+        Subject {
+            limiter: 0,
+            epoch: 0,
+            origin: origin(node),
+        }
+    }
 
     fn origin(node: u64) -> Origin {
         Origin {
@@ -399,25 +414,27 @@ mod tests {
     fn third_origins_are_repaired_from_one_peer_at_a_time() {
         let mut repairs = Repairs::default();
         for (link, node) in [(1, 8), (2, 9), (3, 3)] {
-            repairs.push(link, (0, 0, origin(node)), (10, 0), 0);
+            repairs.push(link, subject(node), ANNOUNCED, 0);
         }
-        assert_eq!(repairs.start(0, 1, peer_on), 0);
-        assert_eq!(repairs.start(4, 1, peer_on), 2);
-        assert!(repairs.links_with_requests(1).eq([1, 3]));
+        assert_eq!(repairs.start(0, NOW, peer_on), 0);
+        assert_eq!(repairs.start(4, NOW, peer_on), 2);
+        assert!(repairs.links_with_requests(NOW).eq([1, 3]));
         repairs.cancel_link(1);
-        assert_eq!(repairs.start(4, 1, peer_on), 1);
-        assert!(repairs.has_request(2, 1));
+        assert_eq!(repairs.start(4, NOW, peer_on), 1);
+        assert!(repairs.has_request(2, NOW));
     }
 
     #[test]
     fn an_unanswered_repair_is_asked_for_six_times_and_then_ends() {
-        let (mut repairs, mut stats, mut requests) = (Repairs::default(), NodeStats::default(), 0);
-        repairs.push(1, (0, 0, origin(1)), (10, 0), 0);
-        let mut now_ns = 1;
-        while repairs.pop_ended(now_ns, &mut stats).is_none() {
-            repairs.start(4, now_ns, peer_on);
-            requests += u64::from(repairs.next_request(1, MS, now_ns).is_some());
-            now_ns = repairs.deadline_ns(4, now_ns, peer_on).unwrap();
+        let mut repairs = Repairs::default();
+        let mut stats = NodeStats::default();
+        let mut requests = 0;
+        repairs.push(1, subject(1), ANNOUNCED, 0);
+        let mut now = NOW;
+        while repairs.pop_ended(now, &mut stats).is_none() {
+            repairs.start(4, now, peer_on);
+            requests += u64::from(repairs.next_request(1, MS, now).is_some());
+            now = repairs.deadline(4, now, peer_on).unwrap();
         }
         assert_eq!((requests, stats.repairs_timed_out), (6, 6));
         assert!(!repairs.uses(1));

@@ -1,5 +1,6 @@
 //! Adds repair traffic to a link's frames, and resets a link's repair state when the link changes.
 
+use gabion_rule::Monotonic;
 use gabion_wire::LimitEntry;
 
 use crate::api::LimiterSpec;
@@ -24,13 +25,13 @@ impl Repairer {
         forwards: bool,
         cx: &mut Context,
     ) {
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         if let LinkEvent::Added | LinkEvent::Removed = event {
             set_for_link(
                 &mut self.sessions,
                 link_id,
                 Session {
-                    tokens_ns: now,
+                    refilled_at: now,
                     ..Session::default()
                 },
             );
@@ -74,10 +75,10 @@ impl Repairer {
             }
             // A full list is costly, so a peer gets at most one per keepalive interval.
             LinkEvent::WantsDigests
-                if session.last_list_ns == 0
-                    || now >= session.last_list_ns + cx.t.idle_heartbeat_ns =>
+                if session.last_list_at == Monotonic::ZERO
+                    || now >= session.last_list_at + cx.t.idle_heartbeat_ns =>
             {
-                session.last_list_ns = now.max(1);
+                session.last_list_at = now.max(Monotonic::from_nanos(1));
                 self.list_all(link_id, forwards);
             }
             _ => {}
@@ -166,14 +167,14 @@ impl Repairer {
     }
 
     /// When a request or reply is next ready on a link.
-    pub(crate) fn next_frame_ns(&self, link_id: usize, cx: &Context) -> u64 {
+    pub(crate) fn next_frame_at(&self, link_id: usize, cx: &Context) -> Monotonic {
         let session = &self.sessions[link_id];
-        if self.repairs.has_request(link_id, cx.now.mono_ns) || !session.not_kept.is_empty() {
-            cx.now.mono_ns
+        if self.repairs.has_request(link_id, cx.now.mono) || !session.not_kept.is_empty() {
+            cx.now.mono
         } else if session.jobs.is_empty() {
-            u64::MAX
+            Monotonic::MAX
         } else {
-            session.tokens_at_ns(cx.t.repair_rows_per_second, REPAIR_BATCH_ROWS)
+            session.tokens_at(cx.t.repair_rows_per_second, REPAIR_BATCH_ROWS)
         }
     }
 
@@ -207,7 +208,7 @@ impl Repairer {
             plan.not_kept.extend(session.not_kept.pop_front());
             cx.stats.not_kept_out += 1;
         }
-        if self.repairs.has_request(link_id, cx.now.mono_ns) && plan.take(REQUEST_BYTES) {
+        if self.repairs.has_request(link_id, cx.now.mono) && plan.take(REQUEST_BYTES) {
             plan.request = self.next_request(link, cx);
         }
     }
@@ -216,7 +217,7 @@ impl Repairer {
     /// reached.
     pub(crate) fn plan_jobs(&mut self, link_id: usize, plan: &mut Plan, cx: &Context) {
         let session = &mut self.sessions[link_id];
-        let tokens = session.repair_tokens(cx.now.mono_ns, cx.t.repair_rows_per_second);
+        let tokens = session.repair_tokens(cx.now.mono, cx.t.repair_rows_per_second);
         // Waiting for a frame's worth of tokens avoids many nearly empty frames.
         if tokens < REPAIR_BATCH_ROWS {
             return;

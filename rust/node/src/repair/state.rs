@@ -5,8 +5,10 @@
 
 use std::collections::VecDeque;
 
+use gabion_rule::Monotonic;
 use gabion_wire::{Digest, DigestRequest, NotKept, Origin};
 
+use crate::repair::Summary;
 use crate::store::low_half;
 
 /// Stands for all origins in a repair or job. No real node has the id 0.
@@ -101,12 +103,12 @@ impl WholeList {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WholeBackoff {
     /// The earliest time for the next repair.
-    pub(super) next_ns: u64,
+    pub(super) next_at: Monotonic,
     /// Repairs in a row that changed nothing.
     pub(super) fruitless: u8,
-    /// This member's whole digest (row count and hash) at the last repair. If that is still the
-    /// same, the repair changed nothing.
-    pub(super) held: (u32, u64),
+    /// This member's whole digest at the last repair. If that is still the same, the repair changed
+    /// nothing.
+    pub(super) held: Summary,
 }
 
 /// The repair state of one link.
@@ -119,14 +121,14 @@ pub(super) struct Session {
     /// Whether this peer has been asked for the digests of all origins.
     pub(super) asked: bool,
     /// When the peer's last request for all digests was honoured; 0 for never.
-    pub(super) last_list_ns: u64,
+    pub(super) last_list_at: Monotonic,
     /// The digest list that is being sent.
     pub(super) list: Option<List>,
     /// The peer's requests, in order of arrival.
     pub(super) jobs: VecDeque<Job>,
     /// The token bucket that limits repair rows, and when it was last refilled.
     pub(super) tokens: u64,
-    pub(super) tokens_ns: u64,
+    pub(super) refilled_at: Monotonic,
     /// The last epoch group whose own digest went into a keepalive.
     pub(super) rotate: Option<(u16, u64)>,
     /// Queued "not kept" replies, which say that this member holds none of the requested rows.
@@ -136,14 +138,14 @@ pub(super) struct Session {
 impl Session {
     /// Refills the token bucket for repair rows, and returns its level. The bucket holds the rows
     /// of 50 ms, plus a few frames.
-    pub(super) fn repair_tokens(&mut self, now_ns: u64, per_second: u64) -> u64 {
+    pub(super) fn repair_tokens(&mut self, now: Monotonic, per_second: u64) -> u64 {
         let per_second = per_second.max(1);
-        let gained = u128::from(now_ns.saturating_sub(self.tokens_ns)) * u128::from(per_second);
+        let gained = u128::from(now.nanos_since(self.refilled_at)) * u128::from(per_second);
         let whole = u64::try_from(gained / 1_000_000_000).unwrap_or(u64::MAX);
         // The time advances only with a whole token, or frequent calls would never gain one.
         if whole > 0 {
             self.tokens = self.tokens.saturating_add(whole).min(per_second / 20 + 256);
-            self.tokens_ns = now_ns;
+            self.refilled_at = now;
         }
         self.tokens
     }
@@ -153,9 +155,9 @@ impl Session {
     }
 
     /// When the bucket will allow `rows` rows.
-    pub(super) fn tokens_at_ns(&self, per_second: u64, rows: u64) -> u64 {
+    pub(super) fn tokens_at(&self, per_second: u64, rows: u64) -> Monotonic {
         let lacking = rows.saturating_sub(self.tokens);
-        self.tokens_ns + (lacking * 1_000_000_000).div_ceil(per_second.max(1))
+        self.refilled_at + (lacking * 1_000_000_000).div_ceil(per_second.max(1))
     }
 }
 
@@ -170,5 +172,5 @@ pub(crate) struct Announcer {
     /// The digest that all links carry in this round of keepalives.
     pub(super) digest: Option<Digest>,
     /// When the next digest is chosen.
-    pub(super) until_ns: u64,
+    pub(super) until: Monotonic,
 }

@@ -14,6 +14,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use gabion_rule::{ClusterTime, Monotonic};
+
 use crate::api::LimiterSpec;
 use crate::context::Context;
 use crate::interval::{Interval, hits_between};
@@ -32,7 +34,7 @@ const ROWS_MAX: usize = 1 << 17;
 /// would have.
 #[derive(Debug)]
 struct Batch {
-    due_ns: u64,
+    due_at: Monotonic,
     ids: Vec<u32>,
 }
 
@@ -70,9 +72,9 @@ pub(crate) struct Deferred {
     late: CellSet,
     /// When all batches are due, unless this member counts another hit first. An idle member has
     /// nothing to gain by waiting.
-    idle_ns: u64,
+    idle_at: Monotonic,
     /// When the last batch left, or by when a peer's next one will have.
-    released_ns: Option<u64>,
+    released_at: Option<Monotonic>,
 }
 
 impl Deferred {
@@ -88,17 +90,17 @@ impl Deferred {
     /// Has every batch published at the next opportunity.
     pub(super) fn make_due(&mut self) {
         for batch in &mut self.batches {
-            batch.due_ns = 0;
+            batch.due_at = Monotonic::ZERO;
         }
     }
 
     /// Puts off the time at which the member counts as idle.
     pub(crate) fn note_hit(&mut self, cx: &Context) {
-        self.idle_ns = cx.now.mono_ns + cx.t.heartbeat_ns.saturating_sub(COLD_EARLY_NS);
+        self.idle_at = cx.now.mono + cx.t.heartbeat_ns.saturating_sub(COLD_EARLY_NS);
     }
 
-    /// Takes the rows that may wait out of `cold`, whose first has waited since `since_ns`.
-    pub(super) fn take_from(&mut self, cold: &mut Vec<u32>, since_ns: u64, cx: &Context) {
+    /// Takes the rows that may wait out of `cold`, whose first has waited since `since`.
+    pub(super) fn take_from(&mut self, cold: &mut Vec<u32>, since: Monotonic, cx: &Context) {
         // An operator who has chosen a heartbeat has chosen the longest wait.
         let is_wanted = cx.t.heartbeat_ns == Tunables::default().heartbeat_ns;
         if !is_wanted || self.limiters.is_empty() || self.rows >= ROWS_MAX {
@@ -112,8 +114,8 @@ impl Deferred {
                 self.waiting.set(*id, true);
             }
             // `COLD_EARLY_NS` is a margin for the time that the rows take to reach the peers.
-            let due_ns = since_ns + DEFERRAL_NS - COLD_EARLY_NS;
-            self.batches.push_back(Batch { due_ns, ids });
+            let due_at = since + DEFERRAL_NS - COLD_EARLY_NS;
+            self.batches.push_back(Batch { due_at, ids });
         }
     }
 
@@ -128,12 +130,11 @@ impl Deferred {
             return false;
         };
         let spec = &cx.limiters[usize::from(group.limiter)];
-        let end_ns = match Interval::of(group.epoch) {
-            Some(interval) => interval.after_ns(1),
-            None => (group.epoch + 1).saturating_mul(spec.epoch_ns),
+        let end = match Interval::of(group.epoch) {
+            Some(interval) => interval.after(1),
+            None => ClusterTime::from_nanos((group.epoch + 1).saturating_mul(spec.epoch_ns)),
         };
-        end_ns.saturating_sub(DEFERRAL_NS) > cx.now.cluster_ns
-            && self.limiters.contains(&spec.digest)
+        end.saturating_sub(DEFERRAL_NS) > cx.now.cluster && self.limiters.contains(&spec.digest)
     }
 
     /// Whether a row's unpublished hits have gathered while it was deferred, and are within what
@@ -175,30 +176,29 @@ impl Deferred {
         self.late.contains(id).then_some(NO_ORIGIN)
     }
 
-    pub(super) fn deadline_ns(&self) -> Option<u64> {
-        Some(self.batches.front()?.due_ns.min(self.idle_ns))
+    pub(super) fn deadline(&self) -> Option<Monotonic> {
+        Some(self.batches.front()?.due_at.min(self.idle_at))
     }
 
     /// Takes the cell ids of the oldest batch, if it is due or the member has become idle.
-    pub(super) fn pop_due(&mut self, now_ns: u64) -> Option<Vec<u32>> {
-        if self.deadline_ns()? > now_ns {
+    pub(super) fn pop_due(&mut self, now: Monotonic) -> Option<Vec<u32>> {
+        if self.deadline()? > now {
             return None;
         }
         let ids = self.batches.pop_front()?.ids;
         self.rows -= ids.len();
-        self.released_ns = self.released_ns.max(Some(now_ns));
+        self.released_at = self.released_at.max(Some(now));
         Some(ids)
     }
 
     /// Notes a peer's deferred rows. It may be holding more.
-    pub(crate) fn note_arrival(&mut self, now_ns: u64) {
-        self.released_ns = Some(now_ns + DEFERRAL_NS);
+    pub(crate) fn note_arrival(&mut self, now: Monotonic) {
+        self.released_at = Some(now + DEFERRAL_NS);
     }
 
-    /// Whether a row of a limiter may have been waiting, here or at a peer, at `since_ns` or later.
+    /// Whether a row of a limiter may have been waiting, here or at a peer, at `since` or later.
     /// The bound must then allow for the longer delay.
-    pub(crate) fn has_held(&self, spec: &LimiterSpec, since_ns: u64) -> bool {
-        (self.rows > 0 || self.released_ns >= Some(since_ns))
-            && self.limiters.contains(&spec.digest)
+    pub(crate) fn has_held(&self, spec: &LimiterSpec, since: Monotonic) -> bool {
+        (self.rows > 0 || self.released_at >= Some(since)) && self.limiters.contains(&spec.digest)
     }
 }

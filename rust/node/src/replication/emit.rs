@@ -32,6 +32,8 @@
 //! (*eagerly*), within a budget of 10 frames a second and a burst of 32.
 // defines: rep-3, rep-18
 
+use gabion_rule::Monotonic;
+
 use crate::api::LimiterSpec;
 use crate::context::Context;
 use crate::forwarding::Forwarding;
@@ -67,38 +69,38 @@ pub(super) struct Emitter {
     /// Ids of the cells that wait for the next flush.
     cold: Vec<u32>,
     /// When the first of them changed.
-    cold_since_ns: u64,
+    cold_since: Monotonic,
     /// When the cold rows are flushed, if there are any.
-    flush_ns: u64,
+    flush_at: Monotonic,
     /// When the allowance for eager frames is full again.
-    eager_ns: u64,
+    eager_full_at: Monotonic,
     /// When a single hit was last held back because that allowance was spent.
-    held_ns: Option<u64>,
+    held_at: Option<Monotonic>,
     /// When the last round ran.
-    last_ns: Option<u64>,
+    last_at: Option<Monotonic>,
     /// When the next round would be due if all rounds were evenly paced. It is in the future while
     /// saved rounds are being spent.
-    paced_ns: u64,
+    paced_at: Monotonic,
 }
 
 impl Emitter {
     /// Spends the allowance for one eager round. Cold rows join its frames. Returns false if the
     /// allowance is used up.
-    fn take_eager_round(&mut self, peers: u64, now_ns: u64) -> bool {
+    fn take_eager_round(&mut self, peers: u64, now: Monotonic) -> bool {
         // This is a token bucket of frames, kept as a time. A round takes one frame per peer.
-        let allowed = self.eager_ns < now_ns + EAGER_BURST_FRAMES * EAGER_FRAME_NS;
+        let allowed = self.eager_full_at < now + EAGER_BURST_FRAMES * EAGER_FRAME_NS;
         if allowed {
-            self.eager_ns = self.eager_ns.max(now_ns) + peers * EAGER_FRAME_NS;
-            self.flush_ns = now_ns;
+            self.eager_full_at = self.eager_full_at.max(now) + peers * EAGER_FRAME_NS;
+            self.flush_at = now;
         } else {
-            self.held_ns = Some(now_ns);
+            self.held_at = Some(now);
         }
         allowed
     }
 
-    /// Whether a single hit was held back at `since_ns` or later.
-    pub(super) fn held_since(&self, since_ns: u64) -> bool {
-        self.held_ns.is_some_and(|held_ns| held_ns >= since_ns)
+    /// Whether a single hit was held back at `since` or later.
+    pub(super) fn held_since(&self, since: Monotonic) -> bool {
+        self.held_at.is_some_and(|held_at| held_at >= since)
     }
 }
 
@@ -149,7 +151,7 @@ fn is_needed(group: u32, cx: &Context) -> bool {
     let Some(group) = cx.cells.group(group) else {
         return false;
     };
-    cx.now.cluster_ns < cx.cells.needed_until_ns(group.limiter, group.epoch)
+    cx.now.cluster < cx.cells.needed_until(group.limiter, group.epoch)
 }
 
 impl Replication {
@@ -166,14 +168,14 @@ impl Replication {
 
     /// When the next round may run. An idle member saves up rounds and spends them faster, which
     /// reports a burst while it lasts without raising the average packet rate.
-    fn next_round_ns(&self, forwarding: &Forwarding, cx: &Context) -> u64 {
-        let Some(last) = self.emit.last_ns else {
-            return 0;
+    fn next_round_at(&self, forwarding: &Forwarding, cx: &Context) -> Monotonic {
+        let Some(last) = self.emit.last_at else {
+            return Monotonic::ZERO;
         };
-        // This is a token bucket of rounds, kept as a time. Each round moves `paced_ns` on by one
+        // This is a token bucket of rounds, kept as a time. Each round moves `paced_at` on by one
         // floor, and a round may run ahead of that by the saved rounds.
         let credit_ns = (Self::saved_rounds(cx) - 1).saturating_mul(Self::floor_ns(forwarding, cx));
-        let paced = self.emit.paced_ns.saturating_sub(credit_ns);
+        let paced = self.emit.paced_at.saturating_sub(credit_ns);
         paced.max(last + Self::burst_interval_ns(forwarding, cx))
     }
 
@@ -195,13 +197,13 @@ impl Replication {
     /// The time until the next round, if a round has just run and saved rounds remain. The driver
     /// then collects new hits sooner than usual.
     pub(crate) fn burst_round_in_ns(&self, forwarding: &Forwarding, cx: &Context) -> Option<u64> {
-        let now = cx.now.mono_ns;
-        let last_ns = self.emit.last_ns?;
-        let lately = now < last_ns + 2 * MS;
-        let next = self.next_round_ns(forwarding, cx);
+        let now = cx.now.mono;
+        let last_at = self.emit.last_at?;
+        let lately = now < last_at + 2 * MS;
+        let next = self.next_round_at(forwarding, cx);
         // Only a saved round can come sooner than one floor after the last.
-        let saved = next < last_ns + Self::floor_ns(forwarding, cx);
-        (lately && saved).then(|| next.saturating_sub(now))
+        let saved = next < last_at + Self::floor_ns(forwarding, cx);
+        (lately && saved).then(|| next.nanos_since(now))
     }
 
     /// Queues a cell with unpublished hits, as urgent or cold.
@@ -230,7 +232,7 @@ impl Replication {
         if pending == 0 || cell.has(URGENT) {
             return;
         }
-        let now = cx.now.mono_ns;
+        let now = cx.now.mono;
         let urgent = match Self::urgency_of(group, id, pending, owed, cx) {
             Urgency::Urgent => true,
             Urgency::Eager => self.emit.take_eager_round(cx.stats.peers_up, now),
@@ -243,8 +245,8 @@ impl Replication {
             // The margin covers the network delay, and a sleep of both members' drivers.
             let early_ns = COLD_EARLY_NS.min(cx.t.heartbeat_ns / 4);
             if self.emit.cold.is_empty() {
-                self.emit.cold_since_ns = now;
-                self.emit.flush_ns = now + cx.t.heartbeat_ns - early_ns;
+                self.emit.cold_since = now;
+                self.emit.flush_at = now + cx.t.heartbeat_ns - early_ns;
             }
             self.emit.cold.push(id);
             if self.emit.cold.len() > cx.t.cold_queue_rows.min(FLUSH_ROWS) {
@@ -254,7 +256,7 @@ impl Replication {
                 }
                 if !forwarding.is_active() {
                     self.deferred
-                        .take_from(&mut self.emit.cold, self.emit.cold_since_ns, cx);
+                        .take_from(&mut self.emit.cold, self.emit.cold_since, cx);
                 }
                 self.flush_cold(forwarding, cx);
             }
@@ -354,19 +356,19 @@ impl Replication {
 
     /// Publishes what is due.
     pub(crate) fn emit_due(&mut self, forwarding: &mut Forwarding, cx: &mut Context) {
-        let now = cx.now.mono_ns;
-        if now >= self.emit.flush_ns {
+        let now = cx.now.mono;
+        if now >= self.emit.flush_at {
             self.flush_cold(forwarding, cx);
         }
         while let Some(ids) = self.deferred.pop_due(now) {
             self.publish_cold(&ids, forwarding, cx);
             self.deferred.forget(&ids);
         }
-        if self.emit.urgent.is_empty() || now < self.next_round_ns(forwarding, cx) {
+        if self.emit.urgent.is_empty() || now < self.next_round_at(forwarding, cx) {
             return;
         }
-        self.emit.paced_ns = self.emit.paced_ns.max(now) + Self::floor_ns(forwarding, cx);
-        self.emit.last_ns = Some(now);
+        self.emit.paced_at = self.emit.paced_at.max(now) + Self::floor_ns(forwarding, cx);
+        self.emit.last_at = Some(now);
         cx.stats.rounds += 1;
         let mut rows = std::mem::take(&mut self.emit.urgent);
         if rows.len() > SORT_FROM_ROWS {
@@ -427,7 +429,7 @@ impl Replication {
             if forwarding.is_active() {
                 forwarding.queue_update(group, id, NO_ORIGIN, cx);
             } else {
-                self.log.push(id, cx.now.mono_ns);
+                self.log.push(id, cx.now.mono);
                 cx.due.invalidate();
             }
             cx.stats.rows_published += 1;
@@ -444,15 +446,15 @@ impl Replication {
     pub(crate) fn publish_undeferred(&mut self, forwarding: &mut Forwarding, cx: &mut Context) {
         self.flush_cold(forwarding, cx);
         // Without a last round, the next one is due at once.
-        self.emit.last_ns = None;
+        self.emit.last_at = None;
         self.emit_due(forwarding, cx);
     }
 
     /// When the next round or flush is due.
-    pub(crate) fn emit_deadline_ns(&self, forwarding: &Forwarding, cx: &Context) -> Option<u64> {
-        let round = (!self.emit.urgent.is_empty()).then(|| self.next_round_ns(forwarding, cx));
-        let cold = (!self.emit.cold.is_empty()).then_some(self.emit.flush_ns);
-        [round, cold, self.deferred.deadline_ns()]
+    pub(crate) fn emit_deadline(&self, forwarding: &Forwarding, cx: &Context) -> Option<Monotonic> {
+        let round = (!self.emit.urgent.is_empty()).then(|| self.next_round_at(forwarding, cx));
+        let cold = (!self.emit.cold.is_empty()).then_some(self.emit.flush_at);
+        [round, cold, self.deferred.deadline()]
             .into_iter()
             .flatten()
             .min()

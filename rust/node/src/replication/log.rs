@@ -10,6 +10,8 @@
 //! the rows that it has missed.
 // defines: rep-5
 
+use gabion_rule::Monotonic;
+
 use super::timestamps::Timestamps;
 
 /// A log of up to this many entries, about as many as a link may have in flight, is sent in full to
@@ -63,12 +65,12 @@ impl DirtyLog {
 
     /// How long ago an entry was appended, rounded up. The age of the oldest entry that a peer
     /// lacks tells how stale that peer's counts may be.
-    pub(crate) fn age_ns(&self, pos: u64, now_ns: u64) -> u64 {
-        self.timestamps.age_ns(pos, now_ns)
+    pub(crate) fn age_ns(&self, pos: u64, now: Monotonic) -> u64 {
+        self.timestamps.age_ns(pos, now)
     }
 
-    pub(super) fn push(&mut self, id: u32, now_ns: u64) {
-        self.timestamps.push(self.head, now_ns);
+    pub(super) fn push(&mut self, id: u32, now: Monotonic) {
+        self.timestamps.push(self.head, now);
         let offset = self.offset(self.head);
         if self.ring.len() < self.cap {
             self.ring.push(id);
@@ -95,7 +97,7 @@ mod tests {
     fn entries_are_there_until_the_ring_overran_them() {
         let mut log = DirtyLog::new(4);
         for i in 0..11u32 {
-            log.push(i * 10, 0);
+            log.push(i * 10, Monotonic::ZERO);
             assert_eq!(log.head(), u64::from(i) + 1);
             for pos in 0..13u64 {
                 let there = pos <= u64::from(i) && pos + 4 > u64::from(i);

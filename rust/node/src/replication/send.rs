@@ -3,6 +3,8 @@
 //! Frames are never retransmitted as they were. A loss rewinds a cursor or queues a range of the
 //! log, so the next frame carries the current counts.
 
+use gabion_rule::Monotonic;
+
 use crate::context::Context;
 use crate::denials::DenialLog;
 use crate::frame::{LOG_ENTRIES_PER_FRAME, Plan, Range};
@@ -80,9 +82,9 @@ impl Replication {
     }
 
     /// Age of the oldest published update that the peer has not acknowledged. spec: bnd-4
-    pub(crate) fn unacknowledged_ns(&self, link: &Link, now_ns: u64) -> u64 {
+    pub(crate) fn unacknowledged_ns(&self, link: &Link, now: Monotonic) -> u64 {
         let oldest = self.streams[link.id()].oldest_lacked(link.tx(), self.log.head());
-        oldest.map_or(0, |pos| self.log.age_ns(pos, now_ns))
+        oldest.map_or(0, |pos| self.log.age_ns(pos, now))
     }
 
     pub(crate) fn log_head(&self) -> u64 {

@@ -162,7 +162,7 @@ impl Replication {
                 .links()
                 .get(link_id)
                 .filter(|l| membership.can_share(l, cx))?;
-            Some(((!link.is_leaving(), link.up_since_ns()?), link_id))
+            Some(((!link.is_leaving(), link.up_since()?), link_id))
         });
         let Some(heir) = candidates
             .max()

@@ -22,13 +22,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use gabion_rule::ClusterTime;
 use gabion_wire::{Origin, Retirement, origin_weight};
 
 use super::origins::{ARCHIVE_NODE, OriginIdx, is_archive};
 use super::{CHAIN_END, CHAIN_MASK, Cells, EpochGroup, free_chain};
 use crate::incarnation::{DATED, Ranges};
 use crate::interval::{Interval, combine};
-use crate::limits::MS;
 use crate::retirement::Subject;
 
 /// Epochs that end sooner than this after a retirement are left to expire. Part of the protocol.
@@ -211,11 +211,14 @@ fn hash_of(origins: impl IntoIterator<Item = Origin>) -> u64 {
 impl Cells {
     pub(super) fn span_ms(&self, limiter: u16, epoch: u64) -> Span {
         let interval = Interval::of(epoch);
-        let start_ns = epoch.saturating_mul(self.limiters[usize::from(limiter)].epoch_ns);
-        let (end_ns, _) = self.deadlines_ns(limiter, epoch);
+        let epoch_ns = self.limiters[usize::from(limiter)].epoch_ns;
+        let start = ClusterTime::from_nanos(epoch.saturating_mul(epoch_ns));
+        let (end, _) = self.deadlines(limiter, epoch);
         Span {
-            start_ms: interval.map_or(start_ns, |interval| interval.start_ns) / MS,
-            end_ms: end_ns / MS,
+            start_ms: interval
+                .map_or(start, |interval| interval.start)
+                .as_millis(),
+            end_ms: end.as_millis(),
             is_interval: interval.is_some(),
         }
     }
@@ -310,7 +313,8 @@ impl Cells {
             let named = active.filter_map(|sum| Some((self.origins.name(sum.origin)?, sum.sum)));
             for (name, hash) in named {
                 if !span.is_interval {
-                    until_ms = until_ms.max(self.needed_until_ns(group.limiter, group.epoch) / MS);
+                    let needed_until = self.needed_until(group.limiter, group.epoch);
+                    until_ms = until_ms.max(needed_until.as_millis());
                 } else if !(by_range && DATED.contains(&name.incarnation)) {
                     continue;
                 }

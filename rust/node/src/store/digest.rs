@@ -224,7 +224,7 @@ impl Cells {
 mod tests {
     use super::*;
     use crate::limits::Tunables;
-    use gabion_rule::Key;
+    use gabion_rule::{ClusterTime, Key};
 
     const LIMITER: crate::LimiterSpec = crate::LimiterSpec {
         short: 1,
@@ -328,7 +328,7 @@ mod tests {
             }
         }
         assert_eq!(found, cells.len());
-        cells.expire(u64::MAX);
+        cells.expire(ClusterTime::MAX);
         assert_eq!(cells.counts(), 0);
         assert!(!cells.reclaim(usize::MAX));
         assert!(cells.bytes() < 1_000, "{} bytes leaked", cells.bytes());

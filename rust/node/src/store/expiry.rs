@@ -10,32 +10,32 @@
 //! - A token bucket's interval has no grace period.
 
 use gabion_admit::period::{DAY_NS, Periods};
+use gabion_rule::ClusterTime;
 
 use super::Cells;
 use crate::interval::Interval;
 use crate::limits::{GRACE_EPOCHS, GRACE_MAX_NS};
 
 impl Cells {
-    /// The cluster times at which an epoch stops counting and at which its grace period ends. An
-    /// epoch counts for `live_epochs` epoch lengths from its start, and an interval for
-    /// `Interval::LIVE` interval widths.
-    pub(crate) fn deadlines_ns(&self, limiter: u16, epoch: u64) -> (u64, u64) {
+    /// When an epoch stops counting, and when its grace period ends. An epoch counts for
+    /// `live_epochs` epoch lengths from its start, and an interval for `Interval::LIVE` interval
+    /// widths.
+    pub(crate) fn deadlines(&self, limiter: u16, epoch: u64) -> (ClusterTime, ClusterTime) {
         if let Some(interval) = Interval::of(epoch) {
             return (
-                interval.after_ns(Interval::LIVE),
-                interval.after_ns(Interval::LIVE),
+                interval.after(Interval::LIVE),
+                interval.after(Interval::LIVE),
             );
         }
         let spec = &self.limiters[usize::from(limiter)];
         let end_epoch = epoch.saturating_add(u64::from(spec.live_epochs));
-        let end_ns = end_epoch.saturating_mul(spec.epoch_ns);
+        let end = ClusterTime::from_nanos(end_epoch.saturating_mul(spec.epoch_ns));
         if let Some(periods) = self.periods_of(limiter) {
-            return (end_ns, periods.kept_until_ns(epoch).max(end_ns));
+            return (end, periods.kept_until(epoch).max(end));
         }
-        let drop_ns = end_epoch
-            .saturating_add(GRACE_EPOCHS)
-            .saturating_mul(spec.epoch_ns);
-        (end_ns, drop_ns.min(end_ns.saturating_add(GRACE_MAX_NS)))
+        let drop_epoch = end_epoch.saturating_add(GRACE_EPOCHS);
+        let drop_at = ClusterTime::from_nanos(drop_epoch.saturating_mul(spec.epoch_ns));
+        (end, drop_at.min(end.saturating_add(GRACE_MAX_NS)))
     }
 
     /// The periods of a fixed window; `None` for any other kind of limiter.
@@ -44,33 +44,33 @@ impl Cells {
         Periods::of_epochs(spec.epoch_ns, spec.live_epochs)
     }
 
-    /// The cluster time until which a decision or an export can need an epoch. Only a period is
-    /// needed during its grace period, and not if it was given up for lack of space. spec: use-1
-    pub(crate) fn needed_until_ns(&self, limiter: u16, epoch: u64) -> u64 {
-        let (end_ns, drop_ns) = self.deadlines_ns(limiter, epoch);
+    /// Until when a decision or an export can need an epoch. Only a period is needed during its
+    /// grace period, and not if it was given up for lack of space. spec: use-1
+    pub(crate) fn needed_until(&self, limiter: u16, epoch: u64) -> ClusterTime {
+        let (end, drop_at) = self.deadlines(limiter, epoch);
         let is_given_up = self.given_up.get(&limiter) == Some(&epoch);
         if self.periods_of(limiter).is_some() && !is_given_up {
-            drop_ns
+            drop_at
         } else {
-            end_ns
+            end
         }
     }
 
-    /// Drops the epoch groups whose grace period is over at `cluster_ns`. Epoch groups are queued
+    /// Drops the epoch groups whose grace period is over at `now`. Epoch groups are queued
     /// by deadline, so the cost depends on how many expire, not on the number of rules.
-    pub(crate) fn expire(&mut self, cluster_ns: u64) {
-        self.expired_ns = cluster_ns;
-        while let Some(&(end_ns, group_id)) = self.live.first()
-            && end_ns <= cluster_ns
+    pub(crate) fn expire(&mut self, now: ClusterTime) {
+        self.expired_at = now;
+        while let Some(&(end, group_id)) = self.live.first()
+            && end <= now
         {
             self.live.pop_first();
             if let Some(group) = self.group(group_id) {
-                let (_, drop_ns) = self.deadlines_ns(group.limiter, group.epoch);
-                self.ended.insert((drop_ns, group_id));
+                let (_, drop_at) = self.deadlines(group.limiter, group.epoch);
+                self.ended.insert((drop_at, group_id));
             }
         }
-        while let Some(&(drop_ns, group_id)) = self.ended.first()
-            && drop_ns <= cluster_ns
+        while let Some(&(drop_at, group_id)) = self.ended.first()
+            && drop_at <= now
         {
             self.drop_group(group_id);
         }
@@ -82,8 +82,8 @@ impl Cells {
         let before = self.count;
         self.ended.clear();
         for ((limiter, epoch), group_id) in self.by_epoch.clone() {
-            let (end_ns, _) = self.deadlines_ns(limiter, epoch);
-            self.live.insert((end_ns, group_id));
+            let (end, _) = self.deadlines(limiter, epoch);
+            self.live.insert((end, group_id));
             if is_future(limiter, epoch) {
                 self.drop_group(group_id);
             }
@@ -117,8 +117,8 @@ impl Cells {
     /// Whether an epoch is a fixed window's ended period that may displace nothing else, because
     /// its rule has the lowest priority.
     pub(super) fn is_expendable(&self, limiter: u16, epoch: u64) -> bool {
-        let (end_ns, _) = self.deadlines_ns(limiter, epoch);
-        end_ns <= self.expired_ns
+        let (end, _) = self.deadlines(limiter, epoch);
+        end <= self.expired_at
             && self.periods_of(limiter).is_some()
             && !self.cell_usage.priority(limiter).is_quota()
     }
@@ -145,9 +145,9 @@ impl Cells {
         let Some(group) = self.groups[group_id as usize].take() else {
             return;
         };
-        let (end_ns, drop_ns) = self.deadlines_ns(group.limiter, group.epoch);
-        self.live.remove(&(end_ns, group_id));
-        self.ended.remove(&(drop_ns, group_id));
+        let (end, drop_at) = self.deadlines(group.limiter, group.epoch);
+        self.live.remove(&(end, group_id));
+        self.ended.remove(&(drop_at, group_id));
         self.by_epoch.remove(&(group.limiter, group.epoch));
         for sum in &group.origins {
             self.origins.release(sum.origin);

@@ -1,5 +1,7 @@
 //! An epoch group: the part of the store for one limiter and epoch, whose cells expire together.
 
+use gabion_rule::Monotonic;
+
 use super::archive::Role;
 use super::index::Index;
 use crate::store::origins::OriginIdx;
@@ -8,7 +10,7 @@ use crate::store::origins::OriginIdx;
 /// change nothing.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Backoff {
-    pub(crate) next_ns: u64,
+    pub(crate) next_at: Monotonic,
     /// How often the wait has doubled.
     pub(crate) doublings: u8,
     /// Low half of the digest that the last repair was for.
@@ -29,7 +31,7 @@ pub(crate) struct OriginSum {
     /// For a departed origin: a peer with a lower node id that announced the same digest, and when.
     /// While that peer announces the digest, this member need not. spec: rep-10
     pub(crate) served_by: u64,
-    pub(crate) served_at_ns: u64,
+    pub(crate) served_at: Monotonic,
 }
 
 /// All cells of one (limiter, epoch).

@@ -375,7 +375,8 @@ mod tests {
 
     #[test]
     fn tags_spare_reads_of_other_cells_and_give_way_to_ids_of_any_size() {
-        let (all, reads) = (keys(2_000, true), std::cell::Cell::new(0));
+        let all = keys(2_000, true);
+        let reads = std::cell::Cell::new(0);
         let large = (20..32).flat_map(|bits| [(1 << bits) - 1, 1 << bits]);
         let ids: Vec<u32> = (0..700).chain(large).chain([u32::MAX - 1]).collect();
         let key_of = |id| {

@@ -5,6 +5,7 @@
 //! lost epoch. The marks are also kept here, outside the pools, so that they reach the state file
 //! even when no cell is free.
 
+use gabion_rule::ClusterTime;
 use gabion_wire::Origin;
 
 use super::Cells;
@@ -13,9 +14,9 @@ use super::origins::OriginIdx;
 impl Cells {
     /// Records that an epoch of a limiter has lost a count.
     pub(crate) fn note_loss(&mut self, limiter: u16, epoch: u64) {
-        let (end_ns, _) = self.deadlines_ns(limiter, epoch);
-        let until_ns = self.losses.entry(limiter).or_default();
-        *until_ns = end_ns.max(*until_ns);
+        let (end, _) = self.deadlines(limiter, epoch);
+        let until = self.losses.entry(limiter).or_default();
+        *until = end.max(*until);
         // This bounds the queue, in case the pump does not empty it.
         if self.lost_epochs.len() < self.max_epoch_groups as usize {
             self.lost_epochs.insert((limiter, epoch));
@@ -30,7 +31,11 @@ impl Cells {
     /// Keeps the loss mark of an epoch outside the pools, and forgets those that have expired.
     pub(crate) fn keep_loss_mark(&mut self, limiter: u16, epoch: u64) {
         let marks = self.loss_marks.range((limiter, 0)..=(limiter, u64::MAX));
-        let expired = Vec::from_iter(marks.copied().filter(|mark| !self.is_kept(*mark)));
+        let expired = Vec::from_iter(
+            marks
+                .copied()
+                .filter(|&(_, marked)| !self.is_kept(limiter, marked)),
+        );
         for mark in expired {
             self.loss_marks.remove(&mark);
         }
@@ -46,14 +51,14 @@ impl Cells {
     /// The limiter and epoch of each mark that the state file must have.
     pub(crate) fn loss_marks(&self) -> impl Iterator<Item = (u16, u64)> + '_ {
         let marks = self.loss_marks.iter().copied();
-        marks.filter(|mark| self.is_kept(*mark))
+        marks.filter(|&(limiter, epoch)| self.is_kept(limiter, epoch))
     }
 
     /// Whether the epoch of a loss mark has yet to be dropped.
-    fn is_kept(&self, (limiter, epoch): (u16, u64)) -> bool {
-        let (_, drop_ns) = self.deadlines_ns(limiter, epoch);
-        // `expired_ns` is the time up to which the store has dropped old epochs.
-        self.expired_ns < drop_ns
+    fn is_kept(&self, limiter: u16, epoch: u64) -> bool {
+        let (_, drop_at) = self.deadlines(limiter, epoch);
+        // `expired_at` is the time up to which the store has dropped old epochs.
+        self.expired_at < drop_at
     }
 
     /// Like `note_loss`, for the limiter and epoch of an epoch group.
@@ -63,11 +68,9 @@ impl Cells {
         }
     }
 
-    /// Whether a count that was lost would still count at `cluster_ns`.
-    pub(crate) fn lacks_counts(&self, limiter: u16, cluster_ns: u64) -> bool {
-        self.losses
-            .get(&limiter)
-            .is_some_and(|until_ns| cluster_ns < *until_ns)
+    /// Whether a count that was lost would still count at `now`.
+    pub(crate) fn lacks_counts(&self, limiter: u16, now: ClusterTime) -> bool {
+        self.losses.get(&limiter).is_some_and(|until| now < *until)
     }
 
     /// The store's 16-bit index for an origin that has counts for `group`; `None`, and a loss, if

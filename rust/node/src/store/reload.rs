@@ -45,8 +45,8 @@ impl Cells {
             .by_epoch
             .iter()
             .map(|(&(limiter, epoch), &group_id)| {
-                let (end_ns, _) = self.deadlines_ns(limiter, epoch);
-                (end_ns, group_id)
+                let (end, _) = self.deadlines(limiter, epoch);
+                (end, group_id)
             })
             .collect();
     }

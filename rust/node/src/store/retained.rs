@@ -1,6 +1,8 @@
 //! Store capacity for retained limiters, which get spare epoch groups and give them up when a
 //! configured limiter needs one. spec: ret-2
 
+use gabion_rule::ClusterTime;
+
 use super::Cells;
 use crate::api::LimiterSpec;
 use crate::interval::Interval;
@@ -63,27 +65,27 @@ impl Cells {
         }
     }
 
-    /// The cluster time after which no count is needed; 0 if there are none.
-    pub(crate) fn last_needed_ns(&self) -> u64 {
-        let mut last_ns = 0;
+    /// The time after which no count is needed; `ZERO` if there are none.
+    pub(crate) fn last_needed(&self) -> ClusterTime {
+        let mut last = ClusterTime::ZERO;
         for (&(limiter, epoch), &group_id) in &self.by_epoch {
             if self
                 .group(group_id)
                 .is_some_and(|group| group.cell_count > 0)
             {
-                last_ns = last_ns.max(self.needed_until_ns(limiter, epoch));
+                last = last.max(self.needed_until(limiter, epoch));
             }
         }
-        last_ns
+        last
     }
 
-    /// The limiters with counts that are still needed at `cluster_ns`, each once.
-    pub(crate) fn limiters_counting_at(&self, cluster_ns: u64) -> Vec<u16> {
+    /// The limiters with counts that are still needed at `now`, each once.
+    pub(crate) fn limiters_counting_at(&self, now: ClusterTime) -> Vec<u16> {
         let counting = self
             .by_epoch
             .iter()
             .filter(|&(&(limiter, epoch), &group_id)| {
-                let is_needed = self.needed_until_ns(limiter, epoch) > cluster_ns;
+                let is_needed = self.needed_until(limiter, epoch) > now;
                 is_needed
                     && self
                         .group(group_id)
@@ -121,7 +123,10 @@ mod tests {
             assert_eq!(cells.group_or_new(limiter, 1).is_ok(), limiter <= most);
         }
         assert!(cells.group_or_new(0, 1).is_ok());
-        assert!(!cells.lacks_counts(0, 0) && cells.lacks_counts(most, 0));
+        assert!(
+            !cells.lacks_counts(0, ClusterTime::ZERO)
+                && cells.lacks_counts(most, ClusterTime::ZERO)
+        );
         assert_eq!(cells.group_or_new(most, 1), Err(Refused::EpochGroups));
     }
 }

@@ -16,7 +16,7 @@ use gabion_admit::period::Priority;
 use gabion_rule::RuleIdx;
 
 /// The rated load: the share of the pool up to which a high priority protects its rules' records.
-const HOARDING_PERCENT: u64 = 82;
+const RATED_LOAD_PERCENT: u64 = 82;
 /// A rule with at most an eighth of the pool loses no record to a larger rule of higher priority.
 const SPARED_DIVISOR: u64 = 8;
 
@@ -100,9 +100,9 @@ impl Usage {
     }
 
     /// Whether the rules of `least` priority and above hold more than the rated load.
-    fn is_hoarded_from(&self, least: Priority) -> bool {
+    fn exceeds_rated_load(&self, least: Priority) -> bool {
         let held: u64 = self.classes[least as usize..].iter().map(|c| c.held).sum();
-        held * 100 > self.total() * HOARDING_PERCENT
+        held * 100 > self.total() * RATED_LOAD_PERCENT
     }
 
     fn total(&self) -> u64 {
@@ -125,11 +125,11 @@ impl Usage {
                 // the higher priorities are beyond the rated load.
                 Ordering::Less => {
                     let is_spared = u64::from(size) <= self.total() / SPARED_DIVISOR;
-                    is_larger || !is_spared && !self.is_hoarded_from(claimant)
+                    is_larger || !is_spared && !self.exceeds_rated_load(claimant)
                 }
                 Ordering::Equal => is_larger,
                 // A higher priority is protected up to the rated load.
-                Ordering::Greater => is_larger && self.is_hoarded_from(priority),
+                Ordering::Greater => is_larger && self.exceeds_rated_load(priority),
             };
             if donates {
                 return largest;

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use gabion_node::{Config, FormerPeer, Input, Note};
+use gabion_rule::Monotonic;
 use gabion_wire::WireError;
 
 use crate::net::{MS, Net, SECOND, addr, config, key, keys, minute};
@@ -84,7 +85,7 @@ fn a_host_is_accepted_for_five_minutes_after_it_leaves_the_list() {
     net.handle(0, Input::Peers(&[]));
     let former = FormerPeer {
         host: addr(1).ip(),
-        until_ns: net.now + 300 * SECOND,
+        until: Monotonic::from_nanos(net.now + 300 * SECOND),
     };
     net.run(150 * SECOND);
     // A further peer set does not start the time again.

@@ -6,7 +6,8 @@ use gabion_node::LimiterSpec;
 /// Spreads 500 hits a second over 3,000 keys and all members; returns datagrams per hit.
 fn offer(net: &mut Net, hits: u64) -> f64 {
     let frames = |net: &Net| -> u64 { net.members.iter().map(|m| m.node.stats().frames_out).sum() };
-    let (before, epoch) = (frames(net), net.epoch(&hour()));
+    let before = frames(net);
+    let epoch = net.epoch(&hour());
     for _ in 0..hits {
         let member = net.rng.below(net.members.len() as u64) as usize;
         let key = key(net.rng.below(3_000));
@@ -41,7 +42,8 @@ fn held_hits_leave_at_once_when_their_key_nears_its_limit() {
     let mut net = Net::mesh(2, 8, &[hour()]);
     net.run(2 * SECOND);
     offer(&mut net, 500);
-    let (hot, epoch) = (key(9_999), net.epoch(&hour()));
+    let hot = key(9_999);
+    let epoch = net.epoch(&hour());
     (1..8).for_each(|member| net.own(member, 0, hot, epoch, 1));
     net.run(3 * MS);
     assert!(
@@ -61,7 +63,9 @@ fn a_flush_reaches_each_peer_in_runs_of_frames() {
     net.run(2 * SECOND);
     let epoch = net.epoch(&hour());
     (0..2_000).for_each(|n| net.own(0, 0, key(n), epoch, 1));
-    let (now, mut buffer, mut peers) = (net.clock(0), [0; 1_200], Vec::new());
+    let now = net.clock(0);
+    let mut buffer = [0; 1_200];
+    let mut peers = Vec::new();
     let node = &mut net.members[0].node;
     node.publish_all();
     while let Some((to, _)) = node.poll_transmit(now, &mut buffer, &mut || 1) {

@@ -177,7 +177,7 @@ fn staleness_covers_a_current_stall() {
     net.drain(0);
     let now = net.clock(0);
     let later = Now {
-        mono_ns: now.mono_ns + SECOND,
+        mono: now.mono + SECOND,
         ..now
     };
     let b = net.members[0].node.bounds(later);

@@ -223,7 +223,8 @@ fn each_capacity_that_drops_a_count_widens_the_bound_until_the_epoch_ends() {
 #[test]
 fn origins_and_resets_follow_the_cell_budget() {
     let mut net = cluster(&[640_000], &rules(1), Fanout::Mesh);
-    let (epoch, now) = (net.epoch(&hour()), net.clock(0));
+    let epoch = net.epoch(&hour());
+    let now = net.clock(0);
     let count = |n| Count {
         limiter: 1,
         epoch,
@@ -247,7 +248,7 @@ fn a_purge_of_many_keys_leaves_room_for_a_lapse() {
     const FORMER_KEYS_MAX: usize = 65_536;
     let mut net = Net::mesh(1, 1, &[hour()]);
     net.run(SECOND);
-    let now_s = net.clock(0).cluster_ns / SECOND;
+    let now_s = net.clock(0).cluster.as_secs();
     let register = |n, left_s| FormerKey {
         lookup: 1,
         id: key(n),

@@ -19,7 +19,8 @@ fn raise(net: &mut Net, i: usize, limiter: u64) -> u32 {
 }
 
 fn set(net: &mut Net, i: usize, flag: &str, percent: Option<u8>) {
-    let (now, share) = (net.clock(i), percent.and_then(Share::percent));
+    let now = net.clock(i);
+    let share = percent.and_then(Share::percent);
     let node = &mut net.members[i].node;
     node.set_flag(flag_name(flag), share, now).unwrap();
     net.drain(i);
@@ -73,7 +74,8 @@ fn a_reset_spreads_within_a_round_trip_and_is_not_repeated() {
     assert_eq!(registers_out(&net), sent);
     // The change is reported once, with its current value.
     let commands: Vec<ControlCommand> = net.members[0].node.control_since(0).collect();
-    let (limiter, generation) = (api(), raised);
+    let limiter = api();
+    let generation = raised;
     assert_eq!(
         commands,
         [ControlCommand::Reset {
@@ -103,7 +105,9 @@ fn a_reset_spreads_after_its_writer_dies() {
 #[test]
 fn resets_survive_loss_duplication_and_a_partition() {
     let mut net = Net::mesh(3, 6, &[minute()]);
-    (net.loss_pct, net.dup_pct, net.delay_ns) = (40, 20, (MS / 4, 20 * MS));
+    net.loss_pct = 40;
+    net.dup_pct = 20;
+    net.delay_ns = (MS / 4, 20 * MS);
     net.run(5 * SECOND);
     for a in 0..3 {
         for b in 3..6 {
@@ -238,7 +242,8 @@ fn a_reset_reaches_a_restarted_member_with_two_addresses() {
         // The second address is unused so far, so its link's sequence numbers fall behind.
         net.handle(0, gabion_node::Input::Peers(&[addr(77), addr(78)]));
         net.run(2 * SECOND);
-        let (epoch, mut count) = (net.epoch(&minute()), 0);
+        let epoch = net.epoch(&minute());
+        let mut count = 0;
         let mut count_on = |net: &mut Net, rounds| {
             for _ in 0..rounds {
                 count += 1;

@@ -1,6 +1,7 @@
 //! Departed origins are compacted, and no hit ever counts twice.
 
 use gabion_node::{Count, Fanout, Input, Interval, LimiterSpec, Record, dated_incarnation};
+use gabion_rule::ClusterTime;
 use gabion_wire::Tombstone;
 
 use crate::net::{Net, SECOND, START, addr, config, hour, key};
@@ -26,7 +27,7 @@ struct Cluster {
 
 /// The intervals of a token bucket, three days wide.
 const SERIES: Interval = Interval {
-    start_ns: 0,
+    start: ClusterTime::ZERO,
     width_ns: 256_000_000 << 20,
     rate: 100,
 };
@@ -56,11 +57,13 @@ impl Cluster {
 
     /// The hits in the bucket's history at a member, and the number of records that hold them.
     fn history(&self, member: usize) -> (u64, usize) {
-        let (mut all, mut records) = (0, 0);
+        let mut all = 0;
+        let mut records = 0;
         let node = &self.net.members[member].node;
         node.each_record(0, key(KEYS), &mut |_, record| {
             if let Record::Hits { hits, .. } = record {
-                (all, records) = (all + u64::from(hits), records + 1);
+                all += u64::from(hits);
+                records += 1;
             }
         });
         (all, records)
@@ -73,13 +76,14 @@ impl Cluster {
         self.hits += 1;
         if self.minutes.is_some() {
             let now = self.net.clock(member);
-            let (hits, first_ns) = (count, START);
+            let hits = count;
+            let first_at = ClusterTime::from_nanos(START);
             let node = &mut self.net.members[member].node;
             node.record(
                 0,
                 key(KEYS),
-                SERIES.at(START),
-                Record::Hits { hits, first_ns },
+                SERIES.at(first_at),
+                Record::Hits { hits, first_at },
                 now,
             );
             self.net.drain(member);
@@ -179,7 +183,8 @@ fn replacements_leave_exact_totals_and_few_origins() {
         (6, 2, Fanout::Members(2)),
     ] {
         let mut cluster = Cluster::new(1, members);
-        (cluster.net.loss_pct, cluster.fanout) = (loss_pct, fanout);
+        cluster.net.loss_pct = loss_pct;
+        cluster.fanout = fanout;
         cluster.churn(&Vec::from_iter(0..members), 40);
         cluster.assert_all_see(40);
         assert!(cluster.origins(0) <= members as u64 + 4);
@@ -259,7 +264,8 @@ fn a_retired_member_that_renews_its_incarnation_is_counted_in_full() {
     cluster.split(2);
     cluster.churn(&[0, 1], 8);
     cluster.heal();
-    let (now, node) = (cluster.net.clock(2), &mut cluster.net.members[2].node);
+    let now = cluster.net.clock(2);
+    let node = &mut cluster.net.members[2].node;
     assert!(node.is_retired());
     node.renew(node.next_incarnation(now), now);
     assert!(!node.is_retired());

@@ -50,7 +50,8 @@ impl World {
         let origins = self.truth.entry((limiter, key)).or_default();
         let count = origins.entry((i, self.incarnations[i])).or_insert(0);
         *count += hits;
-        let (count, e) = (*count, self.net.epoch(&self.specs[0]));
+        let count = *count;
+        let e = self.net.epoch(&self.specs[0]);
         self.net.own(i, limiter, key, e, count);
     }
 
@@ -105,10 +106,12 @@ impl World {
 
 fn step(world: &mut World, dice: u64) {
     let n = world.net.members.len() as u64;
-    let (i, j) = ((dice >> 8) % n, (dice >> 16) % n);
+    let i = (dice >> 8) % n;
+    let j = (dice >> 16) % n;
     match dice % 16 {
         0..=8 => {
-            let (k, hits) = (dice >> 24 & 31, 1 + (dice >> 32 & 7) as u32);
+            let k = dice >> 24 & 31;
+            let hits = 1 + (dice >> 32 & 7) as u32;
             world.hit(i as usize, (dice >> 40 & 1) as u16, k, hits);
         }
         9..=11 => world.net.run((dice >> 24) % (200 * MS)),

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use gabion_node::Input;
 
-use crate::net::{Net, SECOND, config, hour};
+use crate::net::{Net, config, hour};
 
 fn cluster() -> Net {
     let mut net = Net::mesh(1, 3, &[hour()]);
@@ -13,7 +13,7 @@ fn cluster() -> Net {
 }
 
 fn now_s(net: &Net) -> u64 {
-    net.clock(1).cluster_ns / SECOND
+    net.clock(1).cluster.as_secs()
 }
 
 fn crashes(net: &Net, member: usize) -> Vec<RangeInclusive<u64>> {

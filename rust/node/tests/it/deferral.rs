@@ -39,10 +39,11 @@ fn offer(epoch_ns: u64, heartbeat_ns: u64, may_defer: bool) -> Outcome {
     let mut oldest_ns = 0;
     let mut bound_hits = 0;
     for _ in 0..6_000 {
-        let (key, epoch) = (key(net.rng.below(KEYS)), net.epoch(&spec));
+        let key = key(net.rng.below(KEYS));
+        let epoch = net.epoch(&spec);
         let count = net.members[0].node.own_count(0, key, epoch) + 1;
         net.own(0, 0, key, epoch, count);
-        unseen.push_back((net.clock(0).mono_ns, key, epoch, u64::from(count)));
+        unseen.push_back((net.clock(0).mono, key, epoch, u64::from(count)));
         net.run(2 * MS);
         for member in 0..2 {
             net.handle(member, Input::Tick);
@@ -50,11 +51,11 @@ fn offer(epoch_ns: u64, heartbeat_ns: u64, may_defer: bool) -> Outcome {
             bound_hits = bound_hits.max(bounds.rules[0].bound_hits);
         }
         let now = net.clock(0);
-        while let Some(&(at_ns, key, epoch, count)) = unseen.front() {
+        while let Some(&(hit_at, key, epoch, count)) = unseen.front() {
             if net.total(1, 0, key, epoch) < count {
                 let reported = net.members[0].node.bounds(now).rules[0].staleness_ns;
-                assert!(now.mono_ns - at_ns <= reported);
-                oldest_ns = oldest_ns.max(now.mono_ns - at_ns);
+                assert!(now.mono - hit_at <= reported);
+                oldest_ns = oldest_ns.max(now.mono - hit_at);
                 break;
             }
             unseen.pop_front();

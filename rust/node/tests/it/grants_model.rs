@@ -11,7 +11,7 @@ use std::rc::Rc;
 use gabion_admit::exact::{Claim, Counter, Ending, Hold, Ruling, Timeout};
 use gabion_admit::{Reading, Verdict};
 use gabion_node::ownership::{Books, Event, Ownership, Settled, Times, rank};
-use gabion_rule::Key;
+use gabion_rule::{ClusterTime, Key, Monotonic};
 use gabion_wire::Message;
 
 const MEMBERS: usize = 3;
@@ -53,7 +53,7 @@ impl Books for Known {
         })
     }
 
-    fn own_counts(&mut self, counter: Counter, _: u64) -> [u32; 2] {
+    fn own_counts(&mut self, counter: Counter, _: ClusterTime) -> [u32; 2] {
         [self.hits[self.me][counter.0 as usize], 0]
     }
 
@@ -185,14 +185,16 @@ impl World {
         step: impl FnOnce(&mut Ownership, &mut Known, Times),
     ) -> Result<(), String> {
         let times = Times {
-            mono_ns: 0,
-            cluster_ns: 0,
+            mono: Monotonic::ZERO,
+            cluster: ClusterTime::ZERO,
             round_trip_ns: 0,
             timeout: Timeout::default(),
         };
-        let (member, known) = (Rc::make_mut(&mut self.members[me].0), &mut self.known[me]);
+        let member = Rc::make_mut(&mut self.members[me].0);
+        let known = &mut self.known[me];
         step(member, known, times);
-        let (sent, rulings) = (member.advance(known, times), member.take_rulings());
+        let sent = member.advance(known, times);
+        let rulings = member.take_rulings();
         self.members[me].1 = hash(&*self.members[me].0);
         for out in sent.into_iter().filter(|out| out.message != Message::Ping) {
             let channel = &mut self.channels[me][out.to as usize - 1];
@@ -279,7 +281,8 @@ impl World {
             }
         }
         for (from, to) in (0..MEMBERS).flat_map(|a| (0..MEMBERS).map(move |b| (a, b))) {
-            let (has, is_dead) = (self.known[to].hits[from], self.is_dead(s, to));
+            let has = self.known[to].hits[from];
+            let is_dead = self.is_dead(s, to);
             let channel = &mut self.channels[from][to];
             let arrived = |(needs, _): &&([u32; 2], _)| needs[0] <= has[0] && needs[1] <= has[1];
             while let Some(&(_, event)) = channel.deferred.front().filter(arrived) {
@@ -315,12 +318,12 @@ impl World {
                 return Err("an excess".into());
             }
         }
-        self.end(s, at, Ending::Charged(0))
+        self.end(s, at, Ending::Charged(ClusterTime::ZERO))
     }
 
     /// With nothing left to happen, every request has its answer and every grant is back.
     fn check_end(&self, s: &Scenario) -> Result<(), String> {
-        let is_idle = |at: usize| self.is_dead(s, at) || self.members[at].0.deadline_ns().is_none();
+        let is_idle = |at: usize| self.is_dead(s, at) || self.members[at].0.deadline().is_none();
         match self.requests.iter().all(|r| *r == Request::Done) && (0..MEMBERS).all(is_idle) {
             true => Ok(()),
             false => Err(format!("stuck with {:?}", self.requests)),
@@ -422,15 +425,14 @@ fn two_keys_stay_exact_while_an_owner_changes_and_asks() {
 #[test]
 fn a_grant_in_flight_outlasts_its_channel_until_it_is_registered_again_or_expires() {
     for returns in [true, false] {
-        let (mut world, counter) = (World::new(&PLAIN), counter(0));
-        let (owner, books) = (
-            Rc::make_mut(&mut world.members[FIRST].0),
-            &mut world.known[FIRST],
-        );
+        let mut world = World::new(&PLAIN);
+        let counter = counter(0);
+        let owner = Rc::make_mut(&mut world.members[FIRST].0);
+        let books = &mut world.known[FIRST];
         let mut step = |ms: u64, events: &[Event]| {
             let times = Times {
-                mono_ns: ms * 1_000_000,
-                cluster_ns: 0,
+                mono: Monotonic::from_nanos(ms * 1_000_000),
+                cluster: ClusterTime::ZERO,
                 round_trip_ns: 0,
                 timeout: Timeout::default(),
             };

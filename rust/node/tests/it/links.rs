@@ -137,7 +137,8 @@ fn saved_rounds_leave_close_together_and_the_mean_holds() {
     let rounds = |net: &Net| net.members[0].node.stats().rounds;
     let mut count = 1_000;
     let mut hit = |net: &mut Net, for_ns: u64| {
-        let (before, until) = (rounds(net), net.now + for_ns);
+        let before = rounds(net);
+        let until = net.now + for_ns;
         while net.now < until {
             count += 1;
             net.own(0, 0, key(1), e, count);

@@ -51,7 +51,7 @@ fn a_member_that_has_handed_over_has_delivered_every_name_and_the_registers_betw
                 lookup: 1,
                 id: Key::new(round.into(), 0),
                 left_s: 1,
-                until_s: now.cluster_ns / SECOND + 3_600,
+                until_s: now.cluster.as_secs() + 3_600,
                 sealed: Vec::new(),
             }]);
         }

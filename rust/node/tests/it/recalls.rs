@@ -9,6 +9,7 @@ use gabion_admit::{Reading, Verdict};
 use gabion_node::Waiter;
 use gabion_node::ownership::{Books, Ownership, Settled, Times};
 use gabion_rule::queue::{Queue, Tenant};
+use gabion_rule::{ClusterTime, Monotonic};
 
 use crate::net::{MS, SECOND, key};
 
@@ -23,7 +24,7 @@ impl Books for Slots {
         Some(Verdict::allowed(Reading::unused(claim.limit)))
     }
 
-    fn own_counts(&mut self, _: Counter, _: u64) -> [u32; 2] {
+    fn own_counts(&mut self, _: Counter, _: ClusterTime) -> [u32; 2] {
         [0; 2]
     }
 
@@ -62,8 +63,8 @@ impl Leader {
         ownership.restart(1, [RULE].into());
         ownership.set_ready(true, false);
         let times = Times {
-            mono_ns: SECOND,
-            cluster_ns: SECOND,
+            mono: Monotonic::from_nanos(SECOND),
+            cluster: ClusterTime::from_nanos(SECOND),
             round_trip_ns: 0,
             timeout: Timeout::default(),
         };
@@ -78,7 +79,7 @@ impl Leader {
 
     fn run(&mut self, for_ms: u64) {
         for _ in 0..for_ms {
-            self.times.mono_ns += MS;
+            self.times.mono += MS;
             self.ownership.advance(&mut self.slots, self.times);
         }
     }
@@ -103,7 +104,7 @@ impl Leader {
             }],
             queueing: Queueing {
                 places: vec![Some(place)],
-                arrived_ns: 0,
+                arrived_at: Monotonic::ZERO,
                 is_returning: false,
                 has_lacked_quota: false,
             },

@@ -55,7 +55,8 @@ fn partly_replicated_counts_of_a_dead_member_reach_all() {
     net.cut.clear();
     net.run(20 * SECOND);
     assert!(net.all_see(0, key(1), e, 40), "holders that differ meet");
-    let (n, c) = (net.members.len(), config(1, 999, &[hour()]));
+    let n = net.members.len();
+    let c = config(1, 999, &[hour()]);
     net.restart(0, c);
     assert_eq!(n, 4);
     net.run(10 * SECOND);
@@ -224,7 +225,8 @@ fn memory_comes_back_when_epochs_end() {
     let mut net = Net::mesh(6, 2, &[second]);
     net.run(SECOND);
     for round in 0..10u64 {
-        let (epoch, now) = (net.epoch(&second), net.clock(0));
+        let epoch = net.epoch(&second);
+        let now = net.clock(0);
         for k in 0..5_000 {
             let key = key(round * 5_000 + k);
             net.members[0].node.handle(

@@ -97,9 +97,11 @@ fn a_saved_limiter_that_is_not_configured_is_kept_for_a_day() {
     let mut net = counted(3);
     net.members.truncate(1);
     let node = &net.members[0].node;
-    let (limiters, counts) = (node.file_tombstones(), node.export(0, 100_000).0);
+    let limiters = node.file_tombstones();
+    let counts = node.export(0, 100_000).0;
     net.restart(0, config(9, 9, &[hour()]));
-    let (now, node) = (net.clock(0), &mut net.members[0].node);
+    let now = net.clock(0);
+    let node = &mut net.members[0].node;
     node.load_file_tombstones(&limiters, now);
     assert_eq!(node.restore(&counts, now), counts.len());
     for (wait_ns, kept) in [(RETENTION_NS - 100 * SECOND, KEYS), (3_600 * SECOND, 0)] {

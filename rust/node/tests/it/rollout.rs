@@ -32,7 +32,8 @@ fn stop(net: &mut Net, member: usize) {
 fn a_rolling_restart_that_waits_for_readiness_loses_nothing() {
     for (loss_pct, delay_ms) in [(0, 2), (10, 2), (2, 40)] {
         let mut net = Net::mesh(1, 3, &[hour()]);
-        (net.loss_pct, net.delay_ns) = (loss_pct, (delay_ms * MS, delay_ms * MS));
+        net.loss_pct = loss_pct;
+        net.delay_ns = (delay_ms * MS, delay_ms * MS);
         net.run(3 * SECOND);
         (0..3).for_each(|m| load(&mut net, m as usize, m * 5_000..(m + 1) * 5_000, 50));
         net.run(3 * SECOND);

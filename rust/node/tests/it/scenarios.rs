@@ -120,13 +120,11 @@ fn two_members_with_one_node_id_are_both_counted_and_reported() {
 
 #[test]
 fn unknown_limiters_epochs_and_keys_are_stored_or_dropped_with_a_count() {
-    let (known, other) = (
-        minute(),
-        gabion_node::LimiterSpec {
-            short: 0x22,
-            ..minute()
-        },
-    );
+    let known = minute();
+    let other = gabion_node::LimiterSpec {
+        short: 0x22,
+        ..minute()
+    };
     let mut net = Net::new(39);
     net.add(config(1, 1, &[known, other]));
     net.add(config(2, 2, &[known]));
@@ -179,7 +177,8 @@ fn after_a_long_partition_old_counts_stay_out_and_live_ones_are_kept() {
     net.run(SECOND);
     net.cut = [(0, 1), (1, 0)].into();
     net.run(SECOND / 2);
-    let (e, h) = (net.epoch(&second), net.epoch(&hour));
+    let e = net.epoch(&second);
+    let h = net.epoch(&hour);
     for i in 0..2 {
         net.own(i, 0, key(1), e, 30);
         net.own(i, 1, key(1), h, 30);
@@ -234,7 +233,8 @@ fn three_members_stay_within_the_bound_of_a_limit_per_minute() {
     let mut net = Net::mesh(46, 3, &[spec]);
     net.run(SECOND);
     let e = net.epoch(&spec);
-    let (mut admitted, mut own) = (0u64, [0u32; 3]);
+    let mut admitted = 0u64;
+    let mut own = [0u32; 3];
     for n in 0..900u64 {
         let i = net.rng.below(3) as usize;
         if net.total(i, 0, key(1), e) < 450 {
@@ -260,7 +260,8 @@ fn ten_members_and_a_limit_of_five_give_five_and_the_stated_bound() {
     let mut net = Net::mesh(47, 10, &[spec]);
     net.run(2 * SECOND);
     let e = net.epoch(&spec);
-    let (mut admitted, mut own) = (0u64, [0u32; 10]);
+    let mut admitted = 0u64;
+    let mut own = [0u32; 10];
     for _ in 0..200 {
         let i = net.rng.below(10) as usize;
         if net.total(i, 0, key(1), e) < 5 {

@@ -199,7 +199,8 @@ fn a_rolling_change_of_rules_leaks_nothing() {
         ));
     }
     println!("{held:?}");
-    let (first, last) = (held[1], held[11]);
+    let first = held[1];
+    let last = held[11];
     assert_eq!(last.0, 0, "origins without rows are forgotten");
     assert!(last.1 <= first.1 + first.1 / 10, "{held:?}");
     assert!(last.2 <= first.2 + first.2 / 10 + 4_096, "{held:?}");

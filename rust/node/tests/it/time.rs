@@ -2,6 +2,7 @@
 
 use crate::net::{MS, Net, SECOND, config, key, minute};
 use gabion_node::{LimiterSpec, Note};
+use gabion_rule::ClusterTime;
 
 fn second() -> LimiterSpec {
     LimiterSpec {
@@ -21,10 +22,10 @@ fn with_errors(errors_ms: &[i64]) -> Net {
 }
 
 fn spread_ns(net: &Net) -> u64 {
-    let times: Vec<u64> = (0..net.members.len())
-        .map(|i| net.clock(i).cluster_ns)
+    let times: Vec<ClusterTime> = (0..net.members.len())
+        .map(|i| net.clock(i).cluster)
         .collect();
-    times.iter().max().unwrap() - times.iter().min().unwrap()
+    *times.iter().max().unwrap() - *times.iter().min().unwrap()
 }
 
 #[test]
@@ -47,7 +48,8 @@ fn clocks_that_are_20_s_apart_meet_within_seconds() {
             .iter()
             .map(|m| m.error_ns + m.offset_ns)
             .collect();
-        let (low, high) = (errors.iter().min().unwrap(), errors.iter().max().unwrap());
+        let low = errors.iter().min().unwrap();
+        let high = errors.iter().max().unwrap();
         let within = |e: &i64| (low - 1..=high + 1).contains(&(e / MS as i64));
         assert!(ends.iter().all(within), "{ends:?}");
     }
@@ -214,7 +216,7 @@ fn a_member_whose_host_slept_follows_a_younger_peer() {
     let now = net.clock(0);
     net.members[0]
         .node
-        .set_host_time(now.cluster_ns + 3_600 * SECOND, now);
+        .set_host_time(now.cluster.as_nanos() + 3_600 * SECOND, now);
     run_with_hosts(&mut net, &[3_600], 5);
     assert!((0..2).all(|member| (error_ms(&net, member) - 3_600_000).abs() < 5));
 }

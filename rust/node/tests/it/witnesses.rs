@@ -2,6 +2,7 @@
 
 use gabion_admit::exact::{Claim, Hold, Ruling, Timeout};
 use gabion_node::ownership::{Event, Ownership, Times};
+use gabion_rule::{ClusterTime, Monotonic};
 use gabion_wire::Message;
 
 use crate::net::{MS, SECOND, key};
@@ -14,8 +15,8 @@ const HOLDER: u64 = 2;
 fn ruling(hold: Hold, held: u32, does_holder_answer: bool) -> Ruling {
     let books = &mut Slots::default();
     let mut times = Times {
-        mono_ns: SECOND,
-        cluster_ns: SECOND,
+        mono: Monotonic::from_nanos(SECOND),
+        cluster: ClusterTime::from_nanos(SECOND),
         round_trip_ns: 0,
         timeout: Timeout::default(),
     };
@@ -34,8 +35,8 @@ fn ruling(hold: Hold, held: u32, does_holder_answer: bool) -> Ruling {
         hold,
     };
     member.ask(1, vec![claim], books, times);
-    while times.mono_ns < 9 * SECOND {
-        times.mono_ns += MS;
+    while times.mono < Monotonic::from_nanos(9 * SECOND) {
+        times.mono += MS;
         for sent in member.advance(books, times) {
             if let (Message::Confirm { counter, token, .. }, true) =
                 (sent.message, does_holder_answer)

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use gabion_node::ownership::{Event, Outgoing};
 use gabion_node::{Config, Effect, Input, Interval, LimiterSpec, Node, Note, Now, Tunables};
-use gabion_rule::Key;
+use gabion_rule::{ClusterTime, Key, Monotonic};
 use gabion_wire::{FrameWriter, KeyRing, Message, Section, Status, decode};
 
 pub(crate) const MS: u64 = 1_000_000;
@@ -193,8 +193,8 @@ impl Net {
         };
         let cluster = (START + self.now) as i64 + m.error_ns + offset;
         Now {
-            mono_ns: self.now,
-            cluster_ns: cluster as u64,
+            mono: Monotonic::from_nanos(self.now),
+            cluster: ClusterTime::from_nanos(cluster as u64),
         }
     }
 
@@ -281,7 +281,10 @@ impl Net {
                 Effect::Note(n) => m.notes.push(n),
             }
         }
-        self.members[i].due = self.members[i].node.next_deadline();
+        self.members[i].due = self.members[i]
+            .node
+            .next_deadline()
+            .map(Monotonic::as_nanos);
     }
 
     fn index(&self, a: SocketAddr) -> Option<usize> {
@@ -320,7 +323,8 @@ impl Net {
     /// Advances time by `ns`, delivering frames and running timers.
     pub(crate) fn run(&mut self, ns: u64) {
         let end = self.now + ns;
-        let (mut last, mut at_once) = (0, 0u64);
+        let mut last = 0;
+        let mut at_once = 0u64;
         loop {
             let due = self
                 .members
@@ -410,7 +414,7 @@ fn downgrade(buf: &mut [u8], len: usize, release: OldRelease) -> usize {
 
 fn member(config: Config, addr: SocketAddr, now: u64) -> Member {
     Member {
-        node: Node::new(config, now),
+        node: Node::new(config, Monotonic::from_nanos(now)),
         addr,
         error_ns: 0,
         offset_ns: 0,
@@ -437,7 +441,8 @@ pub(crate) fn hour() -> LimiterSpec {
 
 /// Own counts of `keys` at member `i`, in the present hour.
 pub(crate) fn load(net: &mut Net, i: usize, keys: std::ops::Range<u64>, count: u32) {
-    let (epoch, now) = (net.epoch(&hour()), net.clock(i));
+    let epoch = net.epoch(&hour());
+    let now = net.clock(i);
     for k in keys {
         let input = Input::Own {
             limiter: 0,

@@ -74,7 +74,7 @@ impl Registers<'_> {
                     let (last_s, _) = self.pairs.get(overlap_id(*id)).unwrap_or_default();
                     overlap_s = overlap_s.max(last_s);
                     // The 0 is the inverse of "never", so any member's real time wins over it.
-                    self.raise(tracked, interruption_id(*id), (since_s, 0));
+                    self.raise(tracked, interruption_id(*id), since_s, 0);
                 }
                 self.notes.set_overlap(rule, overlap_s);
                 self.notes.set_origin(rule, origin);
@@ -84,8 +84,9 @@ impl Registers<'_> {
 
     /// Merges a pair into the register of an interruption or an overlap, and returns the winner.
     /// The register is kept for as long as an export can need it (`kept_s`).
-    fn raise(&mut self, tracked: &Tracked, id: Key, pair: (u64, u64)) -> (u64, u64) {
-        self.pairs.raise(tracked.kept_s, INTERRUPTED, id, pair)
+    fn raise(&mut self, tracked: &Tracked, id: Key, first: u64, second: u64) -> (u64, u64) {
+        self.pairs
+            .raise(tracked.kept_s, INTERRUPTED, id, first, second)
     }
 
     /// The start registers of rules that the policy no longer has, each with its time. Rules that
@@ -121,10 +122,14 @@ impl Registers<'_> {
             .map_or(self.pairs.now_s, |coverage| coverage.since_s);
         // An earlier time has come from a peer, whose counts make up for this member's.
         let is_lost = self.has_lost_state && noted_s >= self.started_s;
-        let local = (!noted_s.min(self.pairs.now_s), is_lost.into());
-        let (inverted_s, lost) =
-            self.pairs
-                .raise(tracked.kept_s, name_of(tracked), start_id(rule), local);
+        let local_s = noted_s.min(self.pairs.now_s);
+        let (inverted_s, lost) = self.pairs.raise(
+            tracked.kept_s,
+            name_of(tracked),
+            start_id(rule),
+            !local_s,
+            is_lost.into(),
+        );
         self.notes.extend_coverage(rule, !inverted_s);
         let origin = if lost == 0 {
             Origin::FirstStart
@@ -139,14 +144,14 @@ impl Registers<'_> {
     fn exchange_interruption(&mut self, tracked: &Tracked, rule: u64) {
         let id = interruption_id(start_id(rule));
         if let Some((replaced_s, _)) = self.pairs.get(id) {
-            let (_, inverted_s) = self.raise(tracked, id, (replaced_s, !self.pairs.now_s));
+            let (_, inverted_s) = self.raise(tracked, id, replaced_s, !self.pairs.now_s);
             self.notes.set_interruption(rule, replaced_s, !inverted_s);
             let id = overlap_id(start_id(rule));
             let now_s = self.pairs.now_s;
             let (known_s, _) = self.pairs.get(id).unwrap_or_default();
             // A step of a few seconds within one period is not worth gossiping.
             if tracked.is_later(now_s, known_s) {
-                self.raise(tracked, id, (now_s, 0));
+                self.raise(tracked, id, now_s, 0);
             }
         }
     }

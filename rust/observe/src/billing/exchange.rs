@@ -80,7 +80,7 @@ impl Billing for Exchange {
             // A member that bills nothing still keeps them, since its next policy may.
             let _ = sealer.names.allocate(RawMem::private);
         }
-        sealer.names.set_clock(now.cluster_ns);
+        sealer.names.set_clock(now.cluster);
         for sealed in received {
             sealer.merge(&sealed);
         }
@@ -106,7 +106,7 @@ impl Exchange {
             return;
         }
         let kept_s = node.export_horizon_s();
-        let now_s = now.cluster_ns / SECOND_NS;
+        let now_s = now.cluster.as_secs();
         let unsaved_s = now.loss.unsaved_s.as_ref();
         exchange_unsaved(&mut Pairs { node, now_s }, unsaved_s, kept_s, &self.history);
         let crashes = node.crashes().collect();
@@ -127,7 +127,7 @@ impl Exchange {
         if !now.has_counts {
             return false;
         }
-        let now_s = now.cluster_ns / SECOND_NS;
+        let now_s = now.cluster.as_secs();
         // A sweep is due if more lists have loaded since the last sweep, or if this member has a
         // version of a list whose customers nobody has named.
         let loaded = self.loaded().count() as u64;
@@ -149,7 +149,7 @@ impl Exchange {
     /// A *review* updates the node's registers, which say what an export may lack. Returns what is
     /// known of the former keys of each lookup, or `None` if no review was due.
     fn review_if_due(&mut self, node: &mut Node, now: &Circumstances) -> Option<Vec<KnownKeys>> {
-        let now_s = now.cluster_ns / SECOND_NS;
+        let now_s = now.cluster.as_secs();
         let has_swept = self.sweep_if_due(node, now);
         let sealer = &*self.sealer;
         let lookups = &sealer.lookups[..];

@@ -91,7 +91,7 @@ impl Misses {
         let is_due = all.iter().any(|tracked| self.is_due(tracked));
         if is_due && let Some(first_s) = self.first_s {
             let id = id_of(lapse, first_s);
-            pairs.raise(longest_kept_s(all), LAPSES, id, (self.last_s, first_s));
+            pairs.raise(longest_kept_s(all), LAPSES, id, self.last_s, first_s);
             self.shared_s = self.last_s;
         }
         publish(pairs, lapse, notes);
@@ -109,13 +109,13 @@ pub(super) fn exchange_unsaved(
     let id = |until_s| id_of(Lapse::Unsaved, until_s);
     if let Some(span) = found {
         let until_s = *span.end();
-        pairs.raise(kept_s, LAPSES, id(until_s), (until_s, *span.start()));
+        pairs.raise(kept_s, LAPSES, id(until_s), until_s, *span.start());
     }
     for (until_s, _) in Vec::from_iter(all(pairs, Lapse::Unsaved)) {
         // This member has run since before the lapse ended, so it still has those hits from gossip,
         // and the lapse is void.
         if history.started_ns() / SECOND_NS < until_s {
-            pairs.raise(kept_s, LAPSES, id(until_s), (until_s, VOID));
+            pairs.raise(kept_s, LAPSES, id(until_s), until_s, VOID);
         }
     }
     publish(pairs, Lapse::Unsaved, &history.rules);
@@ -131,7 +131,7 @@ pub(super) fn exchange_lost_names(pairs: &mut Pairs<'_>, lookups: &[Tracked], na
         .iter()
         .any(|lookup| lookup.is_later(lost_s, known_s))
     {
-        pairs.raise(longest_kept_s(lookups), LAPSES, id, (lost_s, lost_s));
+        pairs.raise(longest_kept_s(lookups), LAPSES, id, lost_s, lost_s);
     } else if known_s > lost_s {
         // A peer has lost a name more recently, and this member's exports must say so too.
         names.set(Word::LostS, known_s);

@@ -36,8 +36,10 @@ pub struct Entry {
 impl Entry {
     /// Copies a key and its value.
     pub fn new(key: &[u8], value: &[u8]) -> Self {
-        let (key, value) = (key.into(), value.into());
-        Entry { key, value }
+        Entry {
+            key: key.into(),
+            value: value.into(),
+        }
     }
 }
 

@@ -43,12 +43,13 @@ impl Pairs<'_> {
         kept_s: u64,
         lookup: u64,
         id: Key,
-        pair: (u64, u64),
+        first: u64,
+        second: u64,
     ) -> (u64, u64) {
         let register = self.node.former_key(id);
         let needed_s = self.now_s + kept_s;
         let shared = register.and_then(pair_of).unwrap_or_default();
-        let winner = shared.max(pair);
+        let winner = shared.max((first, second));
         if winner != shared || register.is_none_or(|known| known.until_s < needed_s) {
             self.node.merge_former_keys(vec![FormerKey {
                 lookup,

@@ -9,6 +9,7 @@ use std::fmt;
 use std::hash::Hasher as _;
 use std::sync::{Mutex, OnceLock};
 
+use gabion_rule::ClusterTime;
 use gabion_table::limits::HUGE_FROM_BYTES;
 use gabion_table::{Mem as _, RawMem};
 use siphasher::sip::SipHasher13;
@@ -18,15 +19,15 @@ use crate::history::wall_ns;
 use crate::stages::buckets_of;
 
 /// The size of the store, for about 1.3 million names. Pages that are never touched cost nothing.
-pub const NAMES_BYTES: usize = 127 << 20;
+const NAMES_BYTES: usize = 127 << 20;
 // A larger block would get huge pages, and its first name would make 4 MiB resident.
 const _: () = assert!(NAMES_BYTES < HUGE_FROM_BYTES);
 
-/// The slots in one bucket of the index.
+/// The entries, or *ways*, in one bucket of the index.
 const WAYS: usize = 8;
 const BUCKETS: usize = 3 << 16;
-/// The first word of the index. Each slot there has 32 bits of an id's hash, above the place of its
-/// record. The words before it are the header. An unused slot is 0.
+/// The first word of the index. Each way there has 32 bits of an id's hash, above the place of its
+/// record. The words before it are the header. An unused way is 0.
 const INDEX: usize = 8;
 /// The first word of the records.
 const ARENA: usize = INDEX + BUCKETS * WAYS;
@@ -86,7 +87,8 @@ fn halves(word: u64) -> (u32, u32) {
 impl Id {
     /// The hashes need no secret, because only operators choose entries, and ids are sent
     /// encrypted.
-    pub(super) fn of(lookup: u64, (key, value): Text<'_>) -> Id {
+    pub(super) fn of(lookup: u64, text: Text<'_>) -> Id {
+        let (key, value) = text;
         let (value, _) = halves(SipHasher13::new().hash(value));
         let key = SipHasher13::new().hash(key);
         Id { lookup, key, value }
@@ -267,7 +269,7 @@ pub(super) fn unix_ms() -> u64 {
 }
 
 impl Names {
-    /// Gives it a zeroed block of [`NAMES_BYTES`], unless it has one.
+    /// Gives it a zeroed block of the size that it asks for, unless it has one.
     ///
     /// # Errors
     /// That of `map`.
@@ -291,9 +293,9 @@ impl Names {
         }
     }
 
-    /// Dates names by a cluster clock that shows `now_ns`.
-    pub fn set_clock(&self, now_ns: u64) {
-        let offset_ms = (now_ns / 1_000_000).wrapping_sub(unix_ms());
+    /// Dates names by a cluster clock that shows `now`.
+    pub fn set_clock(&self, now: ClusterTime) {
+        let offset_ms = now.as_millis().wrapping_sub(unix_ms());
         self.set(Word::ClockOffsetMs, offset_ms);
     }
 
@@ -414,20 +416,20 @@ impl Names {
     }
 }
 
-/// The slots of the index that can have the id with this hash.
+/// The ways of the index that can have the id with this hash.
 ///
 /// The id has a bucket in each of several stages of the index, and `buckets_of` goes on to the next
 /// only while they are full. A few names therefore touch only a few pages.
-fn slots_of(memory: &RawMem, hash: u64) -> impl Iterator<Item = usize> + '_ {
-    let slots = |bucket| INDEX + bucket * WAYS..INDEX + (bucket + 1) * WAYS;
-    let is_full = move |bucket| slots(bucket).all(|slot| memory.load(slot) != 0);
-    buckets_of(hash, BUCKETS, is_full).flat_map(slots)
+fn ways_of(memory: &RawMem, hash: u64) -> impl Iterator<Item = usize> + '_ {
+    let ways = |bucket| INDEX + bucket * WAYS..INDEX + (bucket + 1) * WAYS;
+    let is_full = move |bucket| ways(bucket).all(|way| memory.load(way) != 0);
+    buckets_of(hash, BUCKETS, is_full).flat_map(ways)
 }
 
 /// The live record of a name and its stamp, preferably one with the text.
 fn find(memory: &RawMem, id: Id, now_s: u64) -> Option<(Record<'_>, u64)> {
     let hash = id.hash();
-    let tagged = slots_of(memory, hash).map(|slot| halves(memory.load(slot)));
+    let tagged = ways_of(memory, hash).map(|way| halves(memory.load(way)));
     let tagged = tagged.filter(|&(tag, place)| tag == halves(hash).0 && place != 0);
     let live = tagged.filter_map(|(_, place)| {
         let record = Record { memory, place };
@@ -442,36 +444,36 @@ fn find(memory: &RawMem, id: Id, now_s: u64) -> Option<(Record<'_>, u64)> {
 /// there was space.
 fn insert(memory: &RawMem, name: Name<'_>, now_s: u64) -> bool {
     let hash = name.id.hash();
-    // The index slot: the upper half of the hash, above the place.
+    // The index's entry: the upper half of the hash, above the place.
     let entry_of = |record: Record<'_>| hash >> 32 << 32 | u64::from(record.place);
     let (key, value) = name.text.unwrap_or_default();
     let words = (key.len() + value.len()).div_ceil(8);
     let mut has_room = false;
-    for slot in slots_of(memory, hash) {
-        let (_, place) = halves(memory.load(slot));
+    for way in ways_of(memory, hash) {
+        let (_, place) = halves(memory.load(way));
         let record = Record { memory, place };
         if place != 0 && record.claim(words, now_s) {
             record.write(name);
-            memory.swap(slot, entry_of(record));
+            memory.swap(way, entry_of(record));
             return true;
         }
-        // A record that is too small is given up once it has expired, so that its slot is not lost.
+        // A record that is too small is given up once it has expired, so that its way is not lost.
         has_room |= place == 0 || record.live_stamp(now_s).is_none();
     }
     let Some(record) = has_room.then(|| append(memory, words)).flatten() else {
         return false;
     };
     record.write(name);
-    let take_slot = |is_free: &dyn Fn(u32) -> bool| {
-        slots_of(memory, hash).any(|slot| {
-            let entry = memory.load(slot);
-            is_free(halves(entry).1) && memory.cas(slot, entry, entry_of(record)).is_ok()
+    let take_way = |is_free: &dyn Fn(u32) -> bool| {
+        ways_of(memory, hash).any(|way| {
+            let entry = memory.load(way);
+            is_free(halves(entry).1) && memory.cas(way, entry, entry_of(record)).is_ok()
         })
     };
-    // If others have just taken the last slots, a scan still finds the record. An unused slot is
+    // If others have just taken the last ways, a scan still finds the record. An unused way is
     // preferred to that of an expired record.
-    let _ = take_slot(&|place| place == 0)
-        || take_slot(&|place| Record { memory, place }.live_stamp(now_s).is_none());
+    let _ = take_way(&|place| place == 0)
+        || take_way(&|place| Record { memory, place }.live_stamp(now_s).is_none());
     true
 }
 

@@ -14,13 +14,12 @@ use std::collections::BTreeSet;
 use gabion_pipeline::{Rules, Store};
 use gabion_rule::attributes::given::with_given;
 use gabion_rule::own_limits::rows;
-use gabion_rule::{Key, Matching, RuleIdx};
+use gabion_rule::{ClusterTime, Key, Matching, RuleIdx};
 
 use super::Sweep;
 use super::names::{Entry, texts};
 use super::store::{Id, Names, Text};
 use super::tracked::{Tracked, periods_of};
-use crate::history::SECOND_NS;
 
 impl Names {
     /// Sweeps all entries of a lookup, and the entries that have just left it without a name.
@@ -89,17 +88,17 @@ impl Sweep<'_> {
         lookup: &Tracked,
     ) -> Option<()> {
         let rule = member.table().rule(index)?;
-        let (zone, index_in_zone) = member.locate(index);
-        let table = member.counters(zone)?;
+        let location = member.locate(index);
+        let table = member.counters(location.zone)?;
         // A counter can have several rows in the table, which share the first half of its key
         // (`a`). So the set of those halves tells which counters exist.
         let mut counted = BTreeSet::new();
-        table.each_key(index_in_zone, u64::MAX, |key| _ = counted.insert(key.a));
+        table.each_key(location.index, u64::MAX, |key| _ = counted.insert(key.a));
         // Returns early if the rule has no counters.
         counted.first()?;
-        let now_ns = self.names.now_ms() * 1_000_000;
+        let now = ClusterTime::from_nanos(self.names.now_ms() * 1_000_000);
         // Only a fixed window has periods.
-        let period = periods_of(rule).map(|periods| periods.span_ns(periods.at(now_ns)));
+        let period = periods_of(rule).map(|periods| periods.span(periods.at(now)));
         // Before the list had a key, its requests had no value for the lookup. A rule with a
         // `fallback` counted them anyway, under another counter, so the empty value is tried too.
         let parts = &rule.descriptors;
@@ -112,11 +111,11 @@ impl Sweep<'_> {
             let counters =
                 values.filter_map(|value| counter_of(member, index, lookup, (key, value)));
             for counter in counters.filter(|counter| counted.contains(&counter.a)) {
-                let used = rows::used(&table.rows_at(index_in_zone, now_ns), counter, rule.unit());
+                let used = rows::used(&table.rows_at(location.index, now), counter, rule.unit());
                 // A counter without usage in this period was used in the previous one.
                 let time_s = match &period {
-                    Some(period) if used == 0 => period.start.saturating_sub(1) / SECOND_NS,
-                    _ => now_ns / SECOND_NS,
+                    Some(period) if used == 0 => period.start.saturating_sub(1).as_secs(),
+                    _ => now.as_secs(),
                 };
                 self.names
                     .update(Id::of(lookup.id, text), Some(text), |known| {

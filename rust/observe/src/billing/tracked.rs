@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use gabion_admit::period::{DAY_NS, Periods};
 use gabion_rule::attributes::Attribute;
 use gabion_rule::lists::{Snapshot, entries_of, is_lookup, list_of};
-use gabion_rule::{Rule, RuleIdx, RuleTable, flag_name};
+use gabion_rule::{ClusterTime, Rule, RuleIdx, RuleTable, flag_name};
 use gabion_table::SubSpec;
 
 use crate::history::{SECOND_NS, rule_id};
@@ -63,11 +63,9 @@ fn round_of(rule: &Rule) -> Option<Periods> {
 
 /// The first second after `time_s` with which any of these periods starts.
 fn next_start_s(all: &[Periods], time_s: u64) -> u64 {
-    let time_ns = time_s.saturating_mul(SECOND_NS);
-    let spans = all
-        .iter()
-        .map(|periods| periods.span_ns(periods.at(time_ns)));
-    let ends = spans.map(|span| span.end.div_ceil(SECOND_NS));
+    let time = ClusterTime::from_nanos(time_s.saturating_mul(SECOND_NS));
+    let spans = all.iter().map(|periods| periods.span(periods.at(time)));
+    let ends = spans.map(|span| span.end.as_nanos().div_ceil(SECOND_NS));
     ends.min().unwrap_or(u64::MAX)
 }
 

@@ -101,6 +101,7 @@ pub struct Event {
     pub(super) id: u128,
     #[serde(rename = "type", serialize_with = "as_name")]
     pub(super) kind: Kind,
+    /// Since 1970: by the cluster's clock for a decision, and otherwise by the host's.
     #[serde(rename = "time", serialize_with = "as_time")]
     pub(super) time_ns: u64,
     #[serde(serialize_with = "as_masked")]

@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::sync::OnceLock;
 
-use gabion_rule::Key;
+use gabion_rule::{ClusterTime, Key};
 use gabion_table::{Mem as _, RawMem};
 
 use super::event::digest;
@@ -230,12 +230,12 @@ struct MarkWord(u64);
 
 impl MarkWord {
     /// The word of a key that has reported nothing yet.
-    fn new(tag: u64, period_end_ns: u64) -> Self {
-        Self(tag << 32 | Self::coarse_time(period_end_ns) << 8)
+    fn new(tag: u64, period_end: ClusterTime) -> Self {
+        Self(tag << 32 | Self::coarse_time(period_end) << 8)
     }
 
-    fn coarse_time(ns: u64) -> u64 {
-        ns >> 38 & 0xff_ffff
+    fn coarse_time(time: ClusterTime) -> u64 {
+        time.as_nanos() >> 38 & 0xff_ffff
     }
 
     /// In the units of [`MarkWord::coarse_time`].
@@ -283,9 +283,14 @@ pub(super) struct MarkCache<'m> {
 impl MarkCache<'_> {
     /// Finds a mark by the hash of its key and period. If there is none, returns the entry to
     /// evict: the first whose period is over, or else the entry whose period ends first.
-    pub(super) fn find(&self, hash: u128, period_end_ns: u64, now_ns: u64) -> Option<Mark> {
+    pub(super) fn find(
+        &self,
+        hash: u128,
+        period_end: ClusterTime,
+        now: ClusterTime,
+    ) -> Option<Mark> {
         let [high, low] = halves(hash);
-        let wanted = MarkWord::new((high >> 32).wrapping_add(self.salt), period_end_ns);
+        let wanted = MarkWord::new((high >> 32).wrapping_add(self.salt), period_end);
         let is_full = |bucket| (0..WAYS).all(|way| self.memory.load(bucket * WAYS + way) != 0);
         let marks = buckets_of(low, MARK_BUCKETS, is_full).flat_map(|bucket| {
             (0..WAYS).map(move |step| {
@@ -300,7 +305,7 @@ impl MarkCache<'_> {
             })
         });
         // All periods that are over rank alike, so the first of them is chosen.
-        let past = MarkWord::coarse_time(now_ns).saturating_sub(1);
+        let past = MarkWord::coarse_time(now).saturating_sub(1);
         // The key's own mark, which has a threshold, sorts before all others.
         marks.min_by_key(|mark| (mark.reported() == 0, mark.found.period_end().max(past)))
     }
@@ -327,9 +332,9 @@ impl MarkCache<'_> {
 pub(super) struct LastSeen(u64);
 
 impl LastSeen {
-    pub(super) fn new(now_ns: u64, limit: u64) -> Self {
+    pub(super) fn new(now: ClusterTime, limit: u64) -> Self {
         const PRIME_BELOW_2_30: u64 = (1 << 30) - 35;
-        Self((now_ns >> 30 << 30) + limit % PRIME_BELOW_2_30)
+        Self((now.as_nanos() >> 30 << 30) + limit % PRIME_BELOW_2_30)
     }
 }
 

@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 
 use gabion_pipeline::thresholds::{Level, Period};
 use gabion_pipeline::{Check, Store};
-use gabion_rule::RuleTable;
 use gabion_rule::lists::revision;
+use gabion_rule::{ClusterTime, RuleTable};
 use gabion_support::sync::lock;
 
 use super::memory::LastSeen;
@@ -51,8 +51,8 @@ struct Recheck {
     limit: u64,
     /// The revision of the lookups' lists, from which the limit may have come.
     revision: u64,
-    /// The cluster time of the request.
-    now_ns: u64,
+    /// The time of the request.
+    decided_at: ClusterTime,
 }
 
 /// Requests add to a lock-free queue. The thread that logs moves the entries from there to
@@ -82,7 +82,7 @@ pub struct Look<'a> {
 
 impl Look<'_> {
     /// Reports what the key has reached, unless its limit may have changed since its request.
-    pub fn at(self, rules: &Arc<RuleTable>, store: &impl Store, now_ns: u64) {
+    pub fn at(self, rules: &Arc<RuleTable>, store: &impl Store, now: ClusterTime) {
         let recheck = self.recheck;
         let check = &recheck.check;
         let Some(rule) = recheck.rules.rule(check.rule) else {
@@ -93,7 +93,7 @@ impl Look<'_> {
             Arc::ptr_eq(rules, &recheck.rules) || rules.rule(check.rule) == Some(rule);
         let has_same_limit =
             rule.tiers.is_none() || recheck.revision == revision_of(&recheck.rules);
-        let is_same_period = Period::of(rule, now_ns) == Period::of(rule, recheck.now_ns);
+        let is_same_period = Period::of(rule, now) == Period::of(rule, recheck.decided_at);
         if !is_same_rule || !has_same_limit || !is_same_period {
             return;
         }
@@ -106,7 +106,7 @@ impl Look<'_> {
                 limit: recheck.limit,
                 is_exhausted: false,
             },
-            now_ns,
+            now,
             name: &|| Some(recheck.name),
         };
         self.shared.report(candidate, store);
@@ -158,7 +158,7 @@ impl Shared {
             name,
             limit,
             revision: revision_of(decided.rules),
-            now_ns: decided.now_ns,
+            decided_at: decided.now,
         };
         self.push(queue, recheck);
     }
@@ -182,7 +182,7 @@ impl Shared {
             // The cache of keys' texts also has each key's latest request. If it has lost the key,
             // the recheck runs.
             let latest = names.and_then(|names| names.last_seen(recheck.check.key));
-            if latest.is_some_and(|seen| seen != LastSeen::new(recheck.now_ns, recheck.limit)) {
+            if latest.is_some_and(|seen| seen != LastSeen::new(recheck.decided_at, recheck.limit)) {
                 // A later request has queued a recheck of its own.
                 continue;
             }

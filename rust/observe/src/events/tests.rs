@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use gabion_pipeline::{Batch, Descriptor, Rules};
 use gabion_rule::policy::parse_limits;
-use gabion_rule::{FlagIdx, Share};
+use gabion_rule::{ClusterTime, FlagIdx, Share};
 use gabion_table::{SubSpec, Table};
 
 use super::*;
@@ -13,6 +13,7 @@ use crate::sampling::text::name;
 
 const DAY_NS: u64 = 86_400_000_000_000;
 const NOON_NS: u64 = 20_000 * DAY_NS + DAY_NS / 2;
+const NOON: ClusterTime = ClusterTime::from_nanos(NOON_NS);
 
 /// A policy with its counters.
 struct Ruleset {
@@ -82,7 +83,7 @@ impl Member {
         Member { ruleset, events }
     }
 
-    fn hit(&self, key: &str, hits: u64, now_ns: u64) {
+    fn hit(&self, key: &str, hits: u64, now: ClusterTime) {
         let mut batch = Batch::default();
         batch.select(
             &self.ruleset,
@@ -92,11 +93,11 @@ impl Member {
                 selector.descriptor(b"d", Descriptor(&[(b"k", key.as_bytes())]));
             },
         );
-        batch.decide(&self.ruleset, now_ns, |finding, _| {
+        batch.decide(&self.ruleset, now, |finding, _| {
             let decided = Decided {
                 rules: &self.ruleset.rules,
                 finding,
-                now_ns,
+                now,
                 name: Some(&|| named(key)),
             };
             self.events.notify(decided, &self.ruleset);
@@ -121,7 +122,7 @@ impl Member {
 fn each_threshold_is_reported_once_in_each_period() {
     let member = Member::new(8);
     let mut ids = BTreeSet::new();
-    for now_ns in [NOON_NS, NOON_NS + DAY_NS] {
+    for now in [NOON, NOON + DAY_NS] {
         for (hits, expected) in [
             (4, &[][..]),
             (4, &[50, 80]),
@@ -129,7 +130,7 @@ fn each_threshold_is_reported_once_in_each_period() {
             (2, &[100]),
             (1, &[]),
         ] {
-            member.hit("a", hits, now_ns);
+            member.hit("a", hits, now);
             let events = member.take();
             let found = Vec::from_iter(events.iter().filter_map(|event| event.threshold));
             assert_eq!(found, expected);
@@ -143,11 +144,11 @@ fn each_threshold_is_reported_once_in_each_period() {
 #[test]
 fn a_threshold_that_finds_the_ring_full_is_reported_by_the_next_request() {
     let member = Member::new(1);
-    member.hit("a", 5, NOON_NS);
-    member.hit("b", 8, NOON_NS);
+    member.hit("a", 5, NOON);
+    member.hit("b", 8, NOON);
     assert_eq!(member.events.count(Count::RingFull), 1);
     assert_eq!(member.thresholds(), [50]);
-    member.hit("b", 1, NOON_NS);
+    member.hit("b", 1, NOON);
     assert_eq!(member.thresholds(), [50, 80]);
 }
 
@@ -157,7 +158,7 @@ fn a_hundred_thousand_keys_do_not_take_each_other_s_marks() {
     for (hits, expected) in [(5, 100_000), (1, 0)] {
         let mut reported = 0;
         for key in 0..100_000 {
-            member.hit(&key.to_string(), hits, NOON_NS);
+            member.hit(&key.to_string(), hits, NOON);
             reported += member.take().len();
         }
         assert_eq!(reported, expected);
@@ -171,7 +172,7 @@ fn concurrent_requests_report_a_threshold_once() {
         for _ in 0..4 {
             scope.spawn(|| {
                 for key in 0..500 {
-                    member.hit(&key.to_string(), 3, NOON_NS);
+                    member.hit(&key.to_string(), 3, NOON);
                 }
             });
         }
@@ -185,11 +186,11 @@ fn concurrent_requests_report_a_threshold_once() {
 #[test]
 fn only_a_worker_that_replaces_a_crashed_one_forgets_the_marks() {
     let member = Member::new(8);
-    member.hit("a", 5, NOON_NS);
+    member.hit("a", 5, NOON);
     let first = member.take();
     for (configuration, is_repeated) in [(1, false), (2, false), (2, true)] {
         member.events.note_worker(0, configuration);
-        member.hit("a", 0, NOON_NS);
+        member.hit("a", 0, NOON);
         let again = member.take().pop().map(|event| event.id);
         assert_eq!(again, is_repeated.then_some(first[0].id));
     }
@@ -203,7 +204,7 @@ fn a_name_comes_back_whole_and_only_for_its_key() {
     for (number, text) in (1..).zip(["", "k=a", &long]) {
         let key = Key::new(number, 9);
         assert!(names.get(key).is_none());
-        names.refresh(key, LastSeen::new(NOON_NS, 1), &|| named(text));
+        names.refresh(key, LastSeen::new(NOON, 1), &|| named(text));
         assert_eq!(&*names.get(key).unwrap().text, text);
     }
 }

@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use gabion_pipeline::thresholds::{Level, Period};
 use gabion_pipeline::{Check, Store};
-use gabion_rule::{Key, RuleIdx, RuleTable};
+use gabion_rule::{ClusterTime, Key, RuleIdx, RuleTable};
 
 use super::Shared;
 use super::event::{Event, Kind, digest, time_text};
@@ -50,7 +50,7 @@ pub(super) struct Crossing {
     level: Level,
     period: Period,
     is_dry_run: bool,
-    now_ns: u64,
+    now: ClusterTime,
 }
 
 impl Crossing {
@@ -72,10 +72,16 @@ impl Crossing {
             threshold: Some(percent),
             used: Some(self.level.used),
             limit: Some(self.level.limit),
-            period_start: Some(time_text(self.period.start_ns)),
-            period_end: Some(time_text(self.period.end_ns)),
+            period_start: Some(time_text(self.period.start.as_nanos())),
+            period_end: Some(time_text(self.period.end.as_nanos())),
             dry_run: Some(self.is_dry_run),
-            ..Event::new(kind, message, self.now_ns, &self.hash, &[percent.into()])
+            ..Event::new(
+                kind,
+                message,
+                self.now.as_nanos(),
+                &self.hash,
+                &[percent.into()],
+            )
         })
     }
 }
@@ -88,7 +94,7 @@ pub(super) struct Candidate<'a> {
     pub(super) check: &'a Check,
     /// An upper bound of its level, which is known without reading the counter again.
     pub(super) at_most: Level,
-    pub(super) now_ns: u64,
+    pub(super) now: ClusterTime,
     /// Formats its text. It is called only if there is something to report.
     pub(super) name: &'a dyn Fn() -> Option<Name>,
 }
@@ -108,30 +114,35 @@ impl Shared {
     fn try_to_report(&self, candidate: Candidate<'_>, store: &impl Store) -> Option<Attempt> {
         let Candidate { rules, check, .. } = candidate;
         let at_most = candidate.at_most;
-        let now_ns = candidate.now_ns;
+        let now = candidate.now;
         let memory = &self.memory;
         let thresholds = rules.notify(check.rule).unwrap_or_default();
         let reachable = thresholds.up_to(at_most.percent());
         reachable.highest()?;
-        let period = Period::of(rules.rule(check.rule)?, now_ns)?;
+        let period = Period::of(rules.rule(check.rule)?, now)?;
         // When an operator last reset the key's counter; 0 for never.
         let last_reset_ms = memory.resets().last_ms(check.key);
         // Only a reset in this period counts. Members forget the resets of earlier periods at
         // different times, and would then compute different hashes.
-        let was_reset = last_reset_ms >= (period.start_ns / 1_000_000).max(1);
+        let was_reset = last_reset_ms >= period.start.as_millis().max(1);
         let reset_ms = if was_reset { last_reset_ms } else { 0 };
         // The hash identifies the mark, and gives the events their ids. Every member computes the
         // same hash, so a receiver can drop repeats. A new limit or a reset changes it, which makes
         // the thresholds new again. spec: evt-3
         let is_dry_run = check.is_dry_run();
-        let numbers = [period.start_ns, at_most.limit, reset_ms, is_dry_run.into()];
+        let numbers = [
+            period.start.as_nanos(),
+            at_most.limit,
+            reset_ms,
+            is_dry_run.into(),
+        ];
         let hash = digest(&check.key.to_bytes(), &numbers);
         let marks = memory.marks()?;
-        let mark = marks.find(hash, period.end_ns, now_ns)?;
+        let mark = marks.find(hash, period.end, now)?;
         let reachable = reachable.above(mark.reported());
         reachable.highest()?;
         // Only a threshold that may be new is worth a second reading of the counter.
-        let level = at_most.confirmed(check, store, was_reset, now_ns)?;
+        let level = at_most.confirmed(check, store, was_reset, now)?;
         let highest = reachable.up_to(level.percent()).highest()?;
         // The text and the queue come before the mark is raised. If either is missing, the mark
         // stays as it is, and a later request can still report the threshold.
@@ -150,7 +161,7 @@ impl Shared {
             level,
             period,
             is_dry_run,
-            now_ns,
+            now,
         };
         if !self.push(queue, crossing) {
             marks.restore(mark);

@@ -8,11 +8,12 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::ops::Range;
 
 use gabion_pipeline::caller::Caller;
+use gabion_rule::Monotonic;
 use gabion_rule::manual::Kind;
 use gabion_rule::network::Network;
 use gabion_table::Mem as _;
 
-use super::{History, SECOND_NS};
+use super::History;
 use crate::sampling::text::{FNV_START, fnv1a};
 use crate::words::{raise, store_bytes};
 
@@ -33,22 +34,22 @@ const LATEST_PROXY: usize = 8;
 const LATEST_PRIVATE: usize = 10;
 /// Set from a reload until the next sample.
 const IS_OUTDATED: usize = 12;
-// Hash tables of a fact and its address. An address replaces the one in its slot. Their order
+// Hash tables of a fact and its address. An address replaces the one in its entry. Their order
 // matters, since searches and the reset after a reload go over ranges of them.
 /// Clients whose requests met no enforced rule.
 const UNENFORCED: usize = 16;
 /// Addresses that were forwarded, but not taken as the client.
-const IGNORED: usize = UNENFORCED + SLOTS * SLOT_WORDS;
+const IGNORED: usize = UNENFORCED + ENTRIES * ENTRY_WORDS;
 /// Proxies that were taken as the client.
-const PROXIES: usize = IGNORED + SLOTS * SLOT_WORDS;
+const PROXIES: usize = IGNORED + ENTRIES * ENTRY_WORDS;
 /// *Hops*: the addresses after the first, in a forwarded list that bans are compared with.
-const HOPS: usize = PROXIES + SLOTS * SLOT_WORDS;
-pub(super) const HEADER_WORDS: usize = HOPS + SLOTS * SLOT_WORDS;
+const HOPS: usize = PROXIES + ENTRIES * ENTRY_WORDS;
+pub(super) const HEADER_WORDS: usize = HOPS + ENTRIES * ENTRY_WORDS;
 
-/// The slots of each hash table.
-const SLOTS: usize = 1_024;
-/// A slot has a fact, and then its address in two words.
-const SLOT_WORDS: usize = 3;
+/// The entries of each hash table.
+const ENTRIES: usize = 1_024;
+/// An entry has a fact, and then its address in two words.
+const ENTRY_WORDS: usize = 3;
 
 /// How long a fact holds.
 const RECENT_S: u64 = 600;
@@ -76,14 +77,14 @@ fn octets_of(address: Network) -> [u8; 16] {
 impl History {
     /// Returns the word for a fact that is seen now. The first sample after a reload clears the old
     /// facts, except for proxies and hops, which a reload does not change.
-    fn begin_sample(&self, mono_ns: u64) -> u64 {
+    fn begin_sample(&self, now: Monotonic) -> u64 {
         if self.is_outdated() {
             // This range includes `IS_OUTDATED` itself.
             for at in (NO_ADDRESS..PROXIES).filter(|at| self.header.load(*at) != 0) {
                 self.header.swap(at, 0);
             }
         }
-        (mono_ns / SECOND_NS + RECENT_S) << 8
+        (now.as_secs() + RECENT_S) << 8
     }
 
     fn is_outdated(&self) -> bool {
@@ -91,15 +92,15 @@ impl History {
     }
 
     /// Notes a request that has met no rule, or only dry runs.
-    pub(super) fn note_unenforced(&self, caller: &Caller, mono_ns: u64) {
+    pub(super) fn note_unenforced(&self, caller: &Caller, now: Monotonic) {
         if let Some(client) = caller.client() {
-            self.note_in(UNENFORCED, client, self.begin_sample(mono_ns));
+            self.note_in(UNENFORCED, client, self.begin_sample(now));
         }
     }
 
     /// Notes a request to which a rule applies.
-    pub(super) fn note_address(&self, caller: &Caller, mono_ns: u64) {
-        let until = self.begin_sample(mono_ns);
+    pub(super) fn note_address(&self, caller: &Caller, now: Monotonic) {
+        let until = self.begin_sample(now);
         for hop in caller.hops() {
             raise(&self.header, SEVERAL_ADDRESSES, until);
             self.note_in(HOPS, *hop, until);
@@ -129,7 +130,7 @@ impl History {
     /// Puts an address into the hash table that starts at the word `table`.
     fn note_in(&self, table: usize, address: Network, until: u64) {
         let [low, high, ..] = fnv1a(FNV_START, &octets_of(address)).to_le_bytes();
-        let at = table + usize::from(u16::from_le_bytes([low, high])) % SLOTS * SLOT_WORDS;
+        let at = table + usize::from(u16::from_le_bytes([low, high])) % ENTRIES * ENTRY_WORDS;
         self.note_latest(at, at + 1, address, until);
     }
 
@@ -153,8 +154,8 @@ impl History {
 
     /// A recent address that overlaps `network`, from the hash tables in this range of words.
     fn find_in(&self, tables: Range<usize>, network: Network) -> Option<Network> {
-        let slots = tables.step_by(SLOT_WORDS);
-        let mut all = slots.filter_map(|at| self.latest(at, at + 1));
+        let entries = tables.step_by(ENTRY_WORDS);
+        let mut all = entries.filter_map(|at| self.latest(at, at + 1));
         all.find(|address| address.overlaps(network))
     }
 
@@ -168,7 +169,7 @@ impl History {
     fn recent(&self, at: usize) -> Option<u8> {
         let word = self.header.load(at);
         let [length, ..] = word.to_le_bytes();
-        (word >> 8 > gabion_driver::monotonic_ns() / SECOND_NS).then_some(length)
+        (word >> 8 > gabion_driver::monotonic_now().as_secs()).then_some(length)
     }
 
     /// Says why no ban or exemption of a client's address would affect any sampled request, if that

@@ -1,7 +1,7 @@
 //! Keeps the member's events of the last day, for the admin API's history.
 //!
 //! They are stored as JSON in ring buffers of atomic words, which nginx's workers share. No lock is
-//! taken: a writer clears a slot's number while it writes, and a reader discards a slot whose
+//! taken: a writer clears an entry's number while it writes, and a reader discards an entry whose
 //! number has changed.
 //!
 //! An event is kept until a day after it, or after the end of the ban or exemption that it gives. A
@@ -23,7 +23,7 @@ use crate::words::{load_text, raise, store_bytes};
 /// come, and share the last.
 const RINGS: usize = 12;
 /// The events in one ring.
-const SLOTS: usize = 256;
+const ENTRIES: usize = 256;
 /// The room for one event's JSON: 752 bytes.
 const JSON_WORDS: usize = 94;
 /// An event's `message` is cut to this length.
@@ -38,13 +38,13 @@ const WRITTEN: usize = 1;
 const LOST_S: usize = 2;
 const HEAD_WORDS: usize = 4;
 
-// The words of a slot. Its number is the event's position in the ring's sequence, counted from 1.
-// It is 0 while the slot is unused or being written.
+// The words of an entry. Its number is the event's position in the ring's sequence, counted from 1.
+// It is 0 while the entry is unused or being written.
 const NUMBER: usize = 0;
 /// The time of the event, or the end of the ban or exemption that it gives.
 const END_S: usize = 1;
 const JSON: usize = 2;
-const SLOT_WORDS: usize = JSON + JSON_WORDS;
+const ENTRY_WORDS: usize = JSON + JSON_WORDS;
 
 /// An event's fields as a webhook gets them, and its time in `unix_s`.
 pub(crate) type Fields = Map<String, Value>;
@@ -52,12 +52,12 @@ pub(crate) type Fields = Map<String, Value>;
 /// The rings, in memory that processes can share.
 pub struct Journal(pub(super) RawMem);
 
-/// The first word of a slot.
-fn slot(ring: usize, index: usize) -> usize {
-    RINGS * HEAD_WORDS + (ring * SLOTS + index) * SLOT_WORDS
+/// The first word of an entry.
+fn entry_at(ring: usize, index: usize) -> usize {
+    RINGS * HEAD_WORDS + (ring * ENTRIES + index) * ENTRY_WORDS
 }
 
-/// The event as JSON that fits a slot. The least important fields are removed until it does.
+/// The event as JSON that fits an entry. The least important fields are removed until it does.
 fn fitted(mut event: Fields) -> Option<String> {
     if let Some(Value::String(message)) = event.get_mut("message") {
         *message = name::<MESSAGE_BYTES>(message).to_string();
@@ -74,7 +74,7 @@ fn fitted(mut event: Fields) -> Option<String> {
 }
 
 impl Journal {
-    pub(super) const BYTES: usize = 8 * RINGS * (HEAD_WORDS + SLOTS * SLOT_WORDS);
+    pub(super) const BYTES: usize = 8 * RINGS * (HEAD_WORDS + ENTRIES * ENTRY_WORDS);
 
     /// The ring for an event. A rule's first event claims a ring, which the rule keeps for good.
     /// Any type that is not listed here is an operator's command.
@@ -103,12 +103,12 @@ impl Journal {
         let head = ring * HEAD_WORDS;
         // Only a ban or an exemption has a duration.
         let lasts_s = event.get("seconds").and_then(Value::as_u64).unwrap_or(0);
-        // An event that does not fit a slot counts as lost.
+        // An event that does not fit an entry counts as lost.
         let Some(text) = fitted(event) else {
             return raise(&self.0, head + LOST_S, now_s);
         };
         let number = self.0.fetch_add(head + WRITTEN, 1);
-        let at = slot(ring, usize::try_from(number % SLOTS as u64).unwrap_or(0));
+        let at = entry_at(ring, usize::try_from(number % ENTRIES as u64).unwrap_or(0));
         // An event that has not expired is about to be overwritten.
         if let Some(old) = self.read(at, now_s) {
             let old_s = old.get("unix_s").and_then(Value::as_u64);
@@ -120,7 +120,7 @@ impl Journal {
         self.0.swap(at + NUMBER, number + 1);
     }
 
-    /// The event in the slot that starts at the word `at`, unless it has expired or is being
+    /// The event in the entry that starts at the word `at`, unless it has expired or is being
     /// overwritten.
     fn read(&self, at: usize, now_s: u64) -> Option<Fields> {
         let number = self.0.load(at + NUMBER);
@@ -136,12 +136,12 @@ impl Journal {
 
     /// The events that have not expired, in no order.
     pub fn events(&self, now_s: u64) -> impl Iterator<Item = Fields> + '_ {
-        let slots = (0..RINGS).flat_map(|ring| {
+        let entries = (0..RINGS).flat_map(|ring| {
             let written = self.0.load(ring * HEAD_WORDS + WRITTEN);
-            let used = usize::try_from(written).map_or(SLOTS, |written| written.min(SLOTS));
-            (0..used).map(move |index| slot(ring, index))
+            let used = usize::try_from(written).map_or(ENTRIES, |written| written.min(ENTRIES));
+            (0..used).map(move |index| entry_at(ring, index))
         });
-        slots.filter_map(move |at| self.read(at, now_s))
+        entries.filter_map(move |at| self.read(at, now_s))
     }
 
     /// The time of the latest event that was forgotten early; 0 for none.

@@ -25,7 +25,7 @@ use gabion_rule::network::Network;
 use gabion_table::{Mem as _, RawMem};
 use serde::{Deserialize, Serialize};
 
-use super::{DAY_S, Occasion, SECOND_NS, rule_id};
+use super::{DAY_S, Occasion, rule_id};
 use crate::key_id::id;
 use crate::overrides::OVERRIDE_DOMAIN;
 use crate::sampling::text::{TEXT_BYTES, name};
@@ -104,7 +104,7 @@ impl Kind {
 
 /// What has happened to one request.
 #[derive(Clone, Copy)]
-pub struct Deed {
+pub(super) struct Deed {
     pub(super) kind: Kind,
     /// The network whose ban has denied it.
     pub(super) network: Option<Network>,
@@ -181,7 +181,7 @@ impl Ledger {
         ms: u64,
     ) -> Option<Loss> {
         let key = occasion.key;
-        let now_s = occasion.now_ns / SECOND_NS;
+        let now_s = occasion.now.as_secs();
         // The tag includes the rule and the network, because rules can share a counter, and a key
         // can come from several banned networks. Its top bit keeps it apart from the special tags.
         let network = deed.network.map_or(0, |network| {
@@ -231,7 +231,7 @@ impl Ledger {
         occasion: Occasion<'_>,
         deed: Deed,
     ) -> Option<(usize, Option<Loss>)> {
-        let now_s = occasion.now_ns / SECOND_NS;
+        let now_s = occasion.now.as_secs();
         let mut rule = rule_id(occasion.rules, occasion.rule);
         if deed.network.is_some() {
             rule &= !NOT_OF_NETWORK;
@@ -306,7 +306,7 @@ impl Ledger {
         for (word, value) in [
             (COUNT, 0),
             (TOTAL_MS, 0),
-            (FIRST_S, occasion.now_ns / SECOND_NS),
+            (FIRST_S, occasion.now.as_secs()),
             (KIND, deed.kind as u64),
             (IS_SECRET, named.is_some_and(|name| name.is_secret).into()),
             (KEY_A, key.a),

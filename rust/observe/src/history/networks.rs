@@ -14,7 +14,7 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 
 use gabion_rule::network::{Network, Prefixes};
-use gabion_rule::{CounterIdentity, Key};
+use gabion_rule::{CounterIdentity, Key, Monotonic};
 use gabion_table::RawMem;
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
@@ -48,7 +48,7 @@ impl Networks {
     }
 
     /// Counts a sample that stands for `weight` requests.
-    pub(super) fn record(&self, client: Network, weight: u32, now_ns: u64) {
+    pub(super) fn record(&self, client: Network, weight: u32, now: Monotonic) {
         let network = GROUPS.network(client.first());
         // A client that is known only by a wider network keeps that length.
         let network = Network::of(client.first(), client.length().min(network.length()));
@@ -67,7 +67,7 @@ impl Networks {
             over: false,
             weight,
         };
-        self.0.record(&sample, now_ns, || {
+        self.0.record(&sample, now, || {
             let mut text = Text::new();
             let _ = write!(text, "{network}"); // it fits
             text
@@ -76,8 +76,8 @@ impl Networks {
 
     /// The `most` busiest networks. A new entry inherits the count of the entry that it evicts, so
     /// the counts of the sketch add up to the total.
-    pub fn ranking(&self, most: usize, now_ns: u64) -> Ranking {
-        let all = self.0.top(&IDENTITY, 0, KEYS_PER_RULE, now_ns).keys;
+    pub fn ranking(&self, most: usize, now: Monotonic) -> Ranking {
+        let all = self.0.top(&IDENTITY, 0, KEYS_PER_RULE, now).keys;
         let total = all.iter().map(|used| used.hits).sum();
         let mut busiest = Vec::from_iter(
             all.into_iter()
@@ -96,10 +96,11 @@ mod tests {
     #[test]
     fn neighbouring_networks_are_counted_exactly() {
         let networks = Networks::new(RawMem::private(Networks::BYTES).unwrap());
+        let now = Monotonic::from_nanos(1);
         for third in (0..48).cycle().take(480) {
-            networks.record(Network::of([198, 18, third, 7].into(), 32), 1, 1);
+            networks.record(Network::of([198, 18, third, 7].into(), 32), 1, now);
         }
-        let all = networks.ranking(100, 1).busiest.into_iter();
+        let all = networks.ranking(100, now).busiest.into_iter();
         assert_eq!(
             Vec::from_iter(all.map(|(_, hits, error)| (hits, error))),
             [(10, 0); 48]

@@ -14,11 +14,11 @@ pub use presence::left_out;
 
 /// One in this many requests without a key is noted, so that most of them write nothing here.
 pub const ABSENT_STEP: u64 = 32;
-const SLOTS: usize = 8_192;
+const ROWS: usize = 8_192;
 const PROBES: usize = 32;
 
-// The words of a slot.
-/// The id of the slot's owner; 0 if the slot is unused.
+// The words of a row.
+/// The id of the row's owner; 0 if the row is unused.
 const OWNER: usize = 0;
 /// The end of the rule's latest record that the ledger has lost early.
 const LOST_S: usize = 1;
@@ -36,15 +36,15 @@ const COUNTED_SINCE_S: usize = 6;
 const ORIGIN: usize = 7;
 const REPLACED_S: usize = 8;
 const RESUMED_S: usize = 9;
-/// This word and the next are used in a queue's slot; see `add_waiter`.
+/// This word and the next are used in a queue's row; see `add_waiter`.
 const HAS_HAD_TENANT: usize = 10;
 const WITHOUT_TENANT: usize = 11;
-/// Used in a lookup's slot; see `unseen_s`.
+/// Used in a lookup's row; see `unseen_s`.
 const UNSEEN_S: usize = 12;
 const OVERLAP_S: usize = 13;
-const SLOT_WORDS: usize = 16;
-/// The latest loss of any rule that has found no slot.
-const OTHERS_LOST_S: usize = SLOTS * SLOT_WORDS;
+const ROW_WORDS: usize = 16;
+/// The latest loss of any rule that has found no row.
+const OTHERS_LOST_S: usize = ROWS * ROW_WORDS;
 
 /// How far back the cluster's counts of a rule reach. A usage export reads it to say whether its
 /// figures cover a whole billing period. spec: use-9
@@ -77,17 +77,17 @@ pub enum Origin {
 /// The table of those numbers.
 pub struct RuleNotes(pub(super) RawMem);
 
-/// The first word of each slot that can belong to this id.
+/// The first word of each row that can belong to this id.
 fn probes(rule: u64) -> impl Iterator<Item = usize> {
     // The lowest bit is set in every rule's id, so it is dropped.
-    let first = usize::try_from((rule >> 1) % SLOTS as u64).unwrap_or(0);
-    (first..first + PROBES).map(|slot| slot % SLOTS * SLOT_WORDS)
+    let first = usize::try_from((rule >> 1) % ROWS as u64).unwrap_or(0);
+    (first..first + PROBES).map(|row| row % ROWS * ROW_WORDS)
 }
 
 impl RuleNotes {
     pub(super) const BYTES: usize = 8 * (OTHERS_LOST_S + 1);
 
-    /// The first word of the slot of this id, which takes an unused slot if it has none.
+    /// The first word of the row of this id, which takes an unused row if it has none.
     fn claim(&self, rule: u64) -> Option<usize> {
         for at in probes(rule) {
             let mut owner = self.0.load(at + OWNER);
@@ -101,14 +101,14 @@ impl RuleNotes {
         None
     }
 
-    /// One word of the slot of this id; 0 if it has no slot.
+    /// One word of the row of this id; 0 if it has no row.
     fn get(&self, rule: u64, word: usize) -> u64 {
         let mut used = probes(rule).take_while(|at| self.0.load(at + OWNER) != 0);
         let at = used.find(|at| self.0.load(at + OWNER) == rule);
         at.map_or(0, |at| self.0.load(at + word))
     }
 
-    /// Sets one word of the slot of this id, if it has a slot or can claim one.
+    /// Sets one word of the row of this id, if it has a row or can claim one.
     fn set(&self, rule: u64, word: usize, value: u64) {
         if let Some(at) = self.claim(rule) {
             self.0.swap(at + word, value);

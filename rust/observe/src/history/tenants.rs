@@ -17,7 +17,7 @@ const WAITERS_MIN: u64 = 10;
 const WAITERS_MIN_AFTER_TENANTS: u64 = 100;
 
 /// The id under which a queue's waiters are counted. It includes the attribute, so that the count
-/// starts over if a reload changes `fair_by`. The lowest bit is set, since 0 marks an unused slot.
+/// starts over if a reload changes `fair_by`. The lowest bit is set, since 0 marks an unused row.
 fn queue_id(rules: &RuleTable, rule: RuleIdx, attribute: &str) -> u64 {
     fnv1a(rule_id(rules, rule), attribute.as_bytes()) | 1
 }

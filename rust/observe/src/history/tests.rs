@@ -1,5 +1,6 @@
 //! The history against a clock of the test's own.
 
+use gabion_rule::Monotonic;
 use gabion_rule::policy::parse_limits;
 use serde_json::json;
 
@@ -25,7 +26,7 @@ fn note(history: &History, rules: &RuleTable, deed: Deed, rule: RuleIdx, key: u6
         rules,
         rule,
         key: Key::new(hash, hash >> 32),
-        now_ns: (START_S + at_s) * SECOND_NS,
+        now: ClusterTime::from_nanos((START_S + at_s) * SECOND_NS),
         name: &|| None,
     };
     history.note(occasion, deed, 5, 0);
@@ -121,6 +122,7 @@ fn the_bans_of_one_rule_displace_no_other_event() {
 #[test]
 fn a_network_of_many_addresses_leads_among_many_networks() {
     let networks = History::default().networks;
+    let now = Monotonic::from_nanos(1);
     for n in 0..30_000_u32 {
         let [.., high, low] = n.to_be_bytes();
         for client in [
@@ -129,10 +131,10 @@ fn a_network_of_many_addresses_leads_among_many_networks() {
             format!("2001:db8:7:{n:x}::1"),
             format!("2001:db8:7:{n:x}::2"),
         ] {
-            networks.record(client.parse().unwrap(), 1, 1);
+            networks.record(client.parse().unwrap(), 1, now);
         }
     }
-    let ranking = networks.ranking(2, 1);
+    let ranking = networks.ranking(2, now);
     let expected = [("2001:db8:7::/48", 60_000), ("203.0.113.0/24", 30_000)];
     let expected = expected.map(|(network, hits)| (network.to_owned(), hits, 0));
     assert_eq!((ranking.total, ranking.busiest), (120_000, expected.into()));
@@ -145,7 +147,7 @@ fn a_ban_of_any_sampled_proxy_or_hop_is_doubted() {
     use gabion_rule::network::network_in;
 
     let history = History::default();
-    let now_ns = gabion_driver::monotonic_ns();
+    let now = gabion_driver::monotonic_now();
     let network = |text: &str| network_in(text.as_bytes()).unwrap();
     for list in [
         "203.0.113.5, 198.51.100.7, 10.1.1.3, 10.1.1.2, 10.1.1.1",
@@ -153,13 +155,13 @@ fn a_ban_of_any_sampled_proxy_or_hop_is_doubted() {
     ] {
         let mut caller = Caller::default();
         caller.follow_list(list.as_bytes());
-        history.note_address(&caller, now_ns);
+        history.note_address(&caller, now);
     }
     for proxy in ["192.0.2.1", "192.0.2.2"] {
         let mut caller = Caller::default();
         caller.follow(network(proxy));
         caller.compare(b"203.0.113.7");
-        history.note_address(&caller, now_ns);
+        history.note_address(&caller, now);
     }
     let doubts = |text| [Ban, Exemption].map(|kind| history.doubt(kind, network(text)).is_some());
     for hop in ["198.51.100.0/24", "10.1.1.1", "2001:db8::/48"] {
@@ -181,6 +183,6 @@ fn a_ban_of_any_sampled_proxy_or_hop_is_doubted() {
     );
     let mut caller = Caller::default();
     caller.follow(network("203.0.113.7"));
-    history.note_address(&caller, now_ns);
+    history.note_address(&caller, now);
     assert_eq!(history.caveat(Ban, scraper), None);
 }

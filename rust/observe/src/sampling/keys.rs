@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use gabion_rule::{CounterIdentity, Key};
+use gabion_rule::{CounterIdentity, Key, Monotonic};
 use gabion_table::{Mem, RawMem};
 use gabion_wire::Question;
 
@@ -21,21 +21,21 @@ pub const HALF_LIFE_S: u64 = 60;
 /// The keys that one rule's sketch holds.
 pub const KEYS_PER_RULE: usize = 128;
 /// The rules that can have a sketch at once.
-pub const KEY_RULES: usize = 512;
+const KEY_RULES: usize = 512;
 const HALF_LIFE_NS: u64 = HALF_LIFE_S * 1_000_000_000;
-/// The slots of one set.
+/// The entries of one set.
 const WAYS: usize = 16;
 /// After this many idle half-lives, a sketch can go to another rule.
 const IDLE_PERIODS: u64 = 10;
 
 // Offsets in the memory, in words. It has the count of dropped samples, the rule that owns each
-// sketch, the start of each sketch's current half-life, and then all slots.
+// sketch, the start of each sketch's current half-life, and then all entries.
 const DROPPED: usize = 0;
 const OWNERS: usize = 8;
 const PERIODS: usize = OWNERS + KEY_RULES;
-const SLOTS: usize = PERIODS + KEY_RULES;
+const ENTRIES: usize = PERIODS + KEY_RULES;
 
-// The words of a slot. The tag is the key's first half, or `WRITING` while a writer replaces the
+// The words of an entry. The tag is the key's first half, or `WRITING` while a writer replaces the
 // key. `KEY_B` is the second half, and the other words hold the fields of `Busy` and `KeyUse`.
 const TAG: usize = 0;
 const KEY_B: usize = 1;
@@ -45,7 +45,7 @@ const HITS: usize = 4;
 const ERROR: usize = 5;
 const OVER: usize = 6;
 const TEXT: usize = 7;
-const SLOT_WORDS: usize = TEXT + TEXT_BYTES / 8;
+const ENTRY_WORDS: usize = TEXT + TEXT_BYTES / 8;
 const WRITING: u64 = u64::MAX;
 
 /// One sampled use of a key.
@@ -103,33 +103,33 @@ pub struct TopKeys {
     pub held: usize,
 }
 
-/// One sketch for each active rule, up to `KEY_RULES`. Every `now_ns` is monotonic time.
+/// One sketch for each active rule, up to `KEY_RULES`.
 #[derive(Debug)]
 pub struct KeySketches(Arc<RawMem>);
 
-/// The number of whole half-lives from `first_ns` to `now_ns`. `first_ns` is stored plus 1, so that
+/// The number of whole half-lives from `first_ns` to `now`. `first_ns` is stored plus 1, so that
 /// 0 can mean a sketch that has had no sample.
-fn halvings(first_ns: u64, now_ns: u64) -> u64 {
-    first_ns
-        .checked_sub(1)
-        .map_or(0, |start| now_ns.saturating_sub(start) / HALF_LIFE_NS)
+fn halvings(first_ns: u64, now: Monotonic) -> u64 {
+    first_ns.checked_sub(1).map_or(0, |start| {
+        now.nanos_since(Monotonic::from_nanos(start)) / HALF_LIFE_NS
+    })
 }
 
 fn halved(count: u64, times: u64) -> u64 {
     count >> times.min(63)
 }
 
-/// The first word of each of these slots of a sketch.
-fn slots(sketch: usize, range: Range<usize>) -> impl Iterator<Item = usize> + Clone {
-    range.map(move |slot| SLOTS + (sketch * KEYS_PER_RULE + slot) * SLOT_WORDS)
+/// The first word of each of these entries of a sketch.
+fn entries(sketch: usize, range: Range<usize>) -> impl Iterator<Item = usize> + Clone {
+    range.map(move |entry| ENTRIES + (sketch * KEYS_PER_RULE + entry) * ENTRY_WORDS)
 }
 
 impl KeySketches {
     /// The memory needed. Only that of active rules is touched.
-    pub const BYTES: usize = 8 * (SLOTS + KEY_RULES * KEYS_PER_RULE * SLOT_WORDS);
+    pub const BYTES: usize = 8 * (ENTRIES + KEY_RULES * KEYS_PER_RULE * ENTRY_WORDS);
 
     /// The memory needed if all samples are of one rule.
-    pub(crate) const BYTES_OF_ONE: usize = 8 * (SLOTS + KEYS_PER_RULE * SLOT_WORDS);
+    pub(crate) const BYTES_OF_ONE: usize = 8 * (ENTRIES + KEYS_PER_RULE * ENTRY_WORDS);
 
     /// Sketches in [`KeySketches::BYTES`] of zeroed memory.
     pub fn new(memory: RawMem) -> Self {
@@ -142,10 +142,10 @@ impl KeySketches {
     }
 
     /// Counts a sample. `text` is called only for a key that is not held yet.
-    pub fn record(&self, sample: &KeySample<'_>, now_ns: u64, text: impl FnOnce() -> Text) {
+    pub fn record(&self, sample: &KeySample<'_>, now: Monotonic, text: impl FnOnce() -> Text) {
         // A sketch's owner is the id of the rule's counters, and 0 means that it has none.
-        let sketch = self.claim_sketch(sample.identity.short().max(1), now_ns);
-        let Some(at) = sketch.and_then(|sketch| self.claim_slot(sketch, sample, text)) else {
+        let sketch = self.claim_sketch(sample.identity.short().max(1), now);
+        let Some(at) = sketch.and_then(|sketch| self.claim_entry(sketch, sample, text)) else {
             self.0.fetch_add(DROPPED, 1);
             return;
         };
@@ -159,15 +159,15 @@ impl KeySketches {
 
     /// The sketch of the rule `owner`, after any halvings that are due. A rule without a sketch
     /// takes an unused or an idle one.
-    fn claim_sketch(&self, owner: u64, now_ns: u64) -> Option<usize> {
+    fn claim_sketch(&self, owner: u64, now: Monotonic) -> Option<usize> {
         let mem = &*self.0;
         let owned = self.find_or_claim_unused(owner);
-        let is_idle = |sketch: &usize| halvings(mem.load(PERIODS + sketch), now_ns) >= IDLE_PERIODS;
+        let is_idle = |sketch: &usize| halvings(mem.load(PERIODS + sketch), now) >= IDLE_PERIODS;
         let sketch = owned.or_else(|| (0..KEY_RULES).find(is_idle))?;
         let last = mem.load(PERIODS + sketch);
-        let due = halvings(last, now_ns);
+        let due = halvings(last, now);
         let next = if last == 0 {
-            now_ns + 1
+            now.as_nanos() + 1
         } else {
             last + due * HALF_LIFE_NS
         };
@@ -184,7 +184,7 @@ impl KeySketches {
         }
         // A sketch that is taken from an idle rule is cleared.
         let times = if owned.is_some() { due } else { u64::MAX };
-        for at in slots(sketch, 0..KEYS_PER_RULE).filter(|at| mem.load(at + HITS) > 0) {
+        for at in entries(sketch, 0..KEYS_PER_RULE).filter(|at| mem.load(at + HITS) > 0) {
             for word in [HITS, ERROR, OVER] {
                 mem.swap(at + word, halved(mem.load(at + word), times));
             }
@@ -207,7 +207,7 @@ impl KeySketches {
         None
     }
 
-    /// A slot's hits. They count as 0 if they are from another reset generation. Such slots are
+    /// An entry's hits. They count as 0 if they are from another reset generation. Such entries are
     /// thus evicted first.
     fn hits_in(&self, at: usize, generation: u32) -> u64 {
         if self.0.load(at + GENERATION) == u64::from(generation) {
@@ -217,8 +217,8 @@ impl KeySketches {
         }
     }
 
-    /// The first word of the key's slot. A new key evicts the least used key of its set.
-    fn claim_slot(
+    /// The first word of the key's entry. A new key evicts the least used key of its set.
+    fn claim_entry(
         &self,
         sketch: usize,
         sample: &KeySample<'_>,
@@ -226,9 +226,9 @@ impl KeySketches {
     ) -> Option<usize> {
         let mem = &*self.0;
         let key = sample.key;
-        // One byte of the key chooses the set. For example, 11 gives slot 11 * 16 % 128 = 48.
+        // One byte of the key chooses the set. For example, 11 gives entry 11 * 16 % 128 = 48.
         let first = usize::from(key.b.to_le_bytes()[0]) * WAYS % KEYS_PER_RULE;
-        let set = slots(sketch, first..first + WAYS).map(|at| (at, mem.load(at + TAG)));
+        let set = entries(sketch, first..first + WAYS).map(|at| (at, mem.load(at + TAG)));
         if let Some((at, _)) = set.clone().find(|(_, tag)| *tag == key.a) {
             return Some(at);
         }
@@ -254,15 +254,15 @@ impl KeySketches {
     }
 
     /// The number of keys in all sketches.
-    pub fn held(&self, now_ns: u64) -> usize {
+    pub fn held(&self, now: Monotonic) -> usize {
         let used = (0..KEY_RULES).filter(|sketch| self.0.load(OWNERS + sketch) != 0);
-        used.flat_map(|sketch| self.live(sketch, now_ns)).count()
+        used.flat_map(|sketch| self.live(sketch, now)).count()
     }
 
-    /// The slots in use, each with the halvings that are due.
-    fn live(&self, sketch: usize, now_ns: u64) -> impl Iterator<Item = (usize, u64)> + '_ {
-        let due = halvings(self.0.load(PERIODS + sketch), now_ns);
-        let all = slots(sketch, 0..KEYS_PER_RULE).map(move |at| (at, due));
+    /// The entries in use, each with the halvings that are due.
+    fn live(&self, sketch: usize, now: Monotonic) -> impl Iterator<Item = (usize, u64)> + '_ {
+        let due = halvings(self.0.load(PERIODS + sketch), now);
+        let all = entries(sketch, 0..KEYS_PER_RULE).map(move |at| (at, due));
         all.filter(|(at, due)| halved(self.0.load(at + HITS), *due) > 0)
     }
 
@@ -272,14 +272,14 @@ impl KeySketches {
         rule: &CounterIdentity,
         generation: u32,
         count: usize,
-        now_ns: u64,
+        now: Monotonic,
     ) -> TopKeys {
         let owner = rule.short().max(1);
         let sketch = (0..KEY_RULES).find(|sketch| self.0.load(OWNERS + sketch) == owner);
-        let live = sketch.iter().flat_map(|sketch| self.live(*sketch, now_ns));
+        let live = sketch.iter().flat_map(|sketch| self.live(*sketch, now));
         let mut keys = Vec::<KeyUse>::new();
         for busy in live.filter_map(|(at, due)| self.read(owner, at, due)) {
-            // Two writers can insert a key at once. Later samples go to its first slot.
+            // Two writers can insert a key at once. Later samples go to its first entry.
             let is_repeated = keys.iter().any(|held| held.key == busy.used.key);
             if !is_repeated && busy.generation == generation {
                 keys.push(busy.used);
@@ -296,7 +296,12 @@ impl KeySketches {
     ///
     /// The question names one rule or all, and caps the keys of each rule and their total.
     /// `skipped` has the short identities of the rules to leave out.
-    pub fn busiest(&self, question: &Question, skipped: &BTreeSet<u64>, now_ns: u64) -> Vec<Busy> {
+    pub fn busiest(
+        &self,
+        question: &Question,
+        skipped: &BTreeSet<u64>,
+        now: Monotonic,
+    ) -> Vec<Busy> {
         let mut all = Vec::new();
         for sketch in 0..KEY_RULES {
             let owner = self.0.load(OWNERS + sketch);
@@ -304,17 +309,17 @@ impl KeySketches {
             if owner == 0 || !is_asked || skipped.contains(&owner) {
                 continue;
             }
-            let mut slots = Vec::from_iter(self.live(sketch, now_ns).map(|(at, due)| {
+            let mut entries = Vec::from_iter(self.live(sketch, now).map(|(at, due)| {
                 let hits = halved(self.0.load(at + HITS), due);
                 (Reverse((self.0.load(at + GENERATION), hits)), at, due)
             }));
             // The latest generation sorts first, and within it the busiest key.
-            slots.sort_unstable();
-            let latest = slots
+            entries.sort_unstable();
+            let latest = entries
                 .first()
                 .map(|(Reverse((generation, _)), ..)| *generation);
             for (Reverse((generation, hits)), at, due) in
-                slots.into_iter().take(question.per_rule.into())
+                entries.into_iter().take(question.per_rule.into())
             {
                 if Some(generation) == latest {
                     all.push((Reverse(hits), owner, at, due));
@@ -331,7 +336,7 @@ impl KeySketches {
             let Some(busy) = self.read(owner, at, due) else {
                 continue;
             };
-            // Two writers can insert a key at once, so it can have two slots.
+            // Two writers can insert a key at once, so it can have two entries.
             if seen.insert((busy.counters, busy.used.key)) {
                 busiest.push(busy);
             }
@@ -339,10 +344,10 @@ impl KeySketches {
         busiest
     }
 
-    /// The key in the slot that starts at the word `at`, after `halvings`. `None` if the slot is
+    /// The key in the entry that starts at the word `at`, after `halvings`. `None` if the entry is
     /// being written, or has changed its key during the read.
     fn read(&self, counters: u64, at: usize, halvings: u64) -> Option<Busy> {
-        let words: [u64; SLOT_WORDS] = std::array::from_fn(|word| self.0.load(at + word));
+        let words: [u64; ENTRY_WORDS] = std::array::from_fn(|word| self.0.load(at + word));
         if words[TAG] == WRITING || words[TAG] != self.0.load(at + TAG) {
             return None;
         }
@@ -368,6 +373,10 @@ mod tests {
 
     const MINUTE_NS: u64 = 60_000_000_000;
 
+    fn minutes(count: u64) -> Monotonic {
+        Monotonic::from_nanos(count * MINUTE_NS)
+    }
+
     fn sketches() -> KeySketches {
         KeySketches::new(RawMem::private(KeySketches::BYTES).unwrap())
     }
@@ -387,7 +396,7 @@ mod tests {
             weight: 1,
         };
         let text = || Text::from(&format!("k={n}")).unwrap();
-        keys.record(&sample, (minute + 1) * MINUTE_NS - 1, text);
+        keys.record(&sample, minutes(minute + 1) - 1, text);
     }
 
     #[test]
@@ -397,7 +406,7 @@ mod tests {
             record(&keys, 1, 1_000 + n, 1, 0);
             record(&keys, 1, 1 + n % 3, 2, 0);
         }
-        let top = keys.top(&rule(1), 0, 3, 0);
+        let top = keys.top(&rule(1), 0, 3, minutes(0));
         assert_eq!(top.held, KEYS_PER_RULE);
         let found = Vec::from_iter(top.keys.iter().map(|key| (&*key.text, key.hits, key.over)));
         assert_eq!(
@@ -414,9 +423,9 @@ mod tests {
     fn a_rule_beyond_the_limit_waits_for_an_idle_sketch() {
         let keys = sketches();
         (1..=522).for_each(|of| record(&keys, of, 5, 1 << 20, 0));
-        assert_eq!((keys.held(0), keys.dropped()), (KEY_RULES, 10));
+        assert_eq!((keys.held(minutes(0)), keys.dropped()), (KEY_RULES, 10));
         record(&keys, 522, 6, 1, IDLE_PERIODS);
-        let top = keys.top(&rule(522), 0, 9, IDLE_PERIODS * MINUTE_NS);
+        let top = keys.top(&rule(522), 0, 9, minutes(IDLE_PERIODS));
         assert_eq!((top.held, &*top.keys[0].text), (1, "k=6"));
     }
 
@@ -424,10 +433,10 @@ mod tests {
     fn counts_decay_and_end_with_their_generation() {
         let keys = sketches();
         record(&keys, 1, 1, 80, 0);
-        assert_eq!(keys.top(&rule(1), 0, 1, MINUTE_NS).keys[0].hits, 80);
+        assert_eq!(keys.top(&rule(1), 0, 1, minutes(1)).keys[0].hits, 80);
         record(&keys, 1, 1, 2, 1);
-        assert_eq!(keys.top(&rule(1), 0, 1, 3 * MINUTE_NS).keys[0].hits, 21);
-        assert_eq!(keys.top(&rule(1), 1, 1, 3 * MINUTE_NS).held, 0);
-        assert_eq!(keys.held(70 * MINUTE_NS), 0);
+        assert_eq!(keys.top(&rule(1), 0, 1, minutes(3)).keys[0].hits, 21);
+        assert_eq!(keys.top(&rule(1), 1, 1, minutes(3)).held, 0);
+        assert_eq!(keys.held(minutes(70)), 0);
     }
 }

@@ -10,10 +10,10 @@ use arrayvec::ArrayString;
 use super::disclosure::Disclosure;
 
 /// The maximum length of a descriptor's text.
-pub const TEXT_BYTES: usize = 120;
+pub(crate) const TEXT_BYTES: usize = 120;
 const MORE: &str = "...";
 
-/// A descriptor's text, at most [`TEXT_BYTES`] long.
+/// A descriptor's text, of a bounded length.
 pub type Text = ArrayString<TEXT_BYTES>;
 
 /// Writes descriptors, with their values or with a hash in their place.
@@ -202,7 +202,8 @@ mod tests {
 
     #[test]
     fn values_are_escaped_truncated_or_hashed() {
-        let (plain, hashed) = (Formatter::new(true), Formatter::new(false));
+        let plain = Formatter::new(true);
+        let hashed = Formatter::new(false);
         let odd: &[u8] = b"a\nb\xc2\x85\xff\\xz";
         let text = plain
             .entries([(&b"p"[..], &b"/a b"[..]), (b"k", odd)].into_iter())

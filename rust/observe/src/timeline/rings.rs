@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
+use gabion_rule::Monotonic;
 use gabion_table::{Mem as _, RawMem};
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +18,7 @@ use crate::history::SECOND_NS;
 /// The most rules that have rings.
 pub const RULES_MAX: usize = 500;
 /// One more, for the totals of the whole member.
-const SLOTS: usize = RULES_MAX + 1;
+const ROWS: usize = RULES_MAX + 1;
 /// The numbers in `Totals`: allowed, delayed, denied, and denied by a dry run.
 const SERIES: usize = 4;
 /// How long the writers' lock lasts, unless it is released.
@@ -28,23 +29,23 @@ const ESTIMATE_S: u64 = 15;
 // The words of the header.
 /// When the lock expires, in monotonic time; 0 while it is free.
 const LOCKED_UNTIL_NS: usize = 0;
-/// The number of the configuration whose counters the slots have last seen.
+/// The number of the configuration whose counters the rows have last seen.
 const CONFIGURATION: usize = 1;
 /// The Unix time of the last reading.
 const READ_S: usize = 2;
 /// The time up to which the chart is an estimate; 0 if none of it is.
 const ESTIMATED_UNTIL_S: usize = 3;
-/// The id of each slot's owner, or 0. Slots are taken in order.
+/// The id of each row's owner, or 0. Rows are taken in order.
 const OWNERS: usize = 4;
 
-// The words of a slot.
+// The words of a row.
 /// The time of the latest totals. The rings end with its steps.
 const LATEST_S: usize = 0;
 /// The counters at the last reading, from which the next growth is measured.
 const SEEN: usize = 1;
 /// The cells of the three rings, one ring after the other.
 const CELLS: usize = SEEN + SERIES;
-const SLOT_WORDS: usize = CELLS + SERIES * (Range::Day.first_cell() + Range::Day.steps());
+const ROW_WORDS: usize = CELLS + SERIES * (Range::Day.first_cell() + Range::Day.steps());
 
 /// The time that a ring covers. Members exchange these names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,7 +87,7 @@ impl Range {
         (end_s / self.step_s() + 1).saturating_sub(self.steps() as u64) * self.step_s()
     }
 
-    /// The number of cells that precede this ring in a slot.
+    /// The number of cells that precede this ring in a row.
     const fn first_cell(self) -> usize {
         match self {
             Range::Minutes => 0,
@@ -95,7 +96,7 @@ impl Range {
         }
     }
 
-    /// The first word of a step's totals within a slot.
+    /// The first word of a step's totals within a row.
     fn cell(self, step: u64) -> usize {
         let index = usize::try_from(step % self.steps() as u64).unwrap_or(0);
         CELLS + SERIES * (self.first_cell() + index)
@@ -108,17 +109,17 @@ pub(super) struct Rings(RawMem);
 pub(super) struct Locked<'r> {
     rings: &'r Rings,
     /// The expiry that this writer has stored, by which it recognises its own lock.
-    until_ns: u64,
+    until: Monotonic,
 }
 
-fn first_word(slot: usize) -> usize {
-    OWNERS + SLOTS + slot * SLOT_WORDS
+fn first_word(row: usize) -> usize {
+    OWNERS + ROWS + row * ROW_WORDS
 }
 
 impl Rings {
-    pub(super) const BYTES: usize = 8 * (OWNERS + SLOTS + SLOTS * SLOT_WORDS);
+    pub(super) const BYTES: usize = 8 * (OWNERS + ROWS + ROWS * ROW_WORDS);
 
-    /// Opens zeroed memory, and gives the first slot to the member's own totals.
+    /// Opens zeroed memory, and gives the first row to the member's own totals.
     pub(super) fn new(memory: RawMem, now_s: u64) -> Self {
         memory.swap(READ_S, now_s);
         memory.swap(OWNERS, MEMBER);
@@ -137,15 +138,17 @@ impl Rings {
 
     /// `None` while another writer has the lock.
     pub(super) fn try_lock(&self) -> Option<Locked<'_>> {
-        let now_ns = gabion_driver::monotonic_ns();
+        let now = gabion_driver::monotonic_now();
         let held_ns = self.0.load(LOCKED_UNTIL_NS);
-        if held_ns > now_ns {
+        if Monotonic::from_nanos(held_ns) > now {
             return None;
         }
-        let until_ns = now_ns + LOCK_NS;
-        self.0.cas(LOCKED_UNTIL_NS, held_ns, until_ns).ok()?;
+        let until = now + LOCK_NS;
+        self.0
+            .cas(LOCKED_UNTIL_NS, held_ns, until.as_nanos())
+            .ok()?;
         let rings = self;
-        Some(Locked { rings, until_ns })
+        Some(Locked { rings, until })
     }
 
     /// Waits for another writer, at most until its lock expires.
@@ -158,9 +161,9 @@ impl Rings {
         }
     }
 
-    /// The id and the number of each slot in use.
+    /// The id and the number of each row in use.
     fn owners(&self) -> impl Iterator<Item = (u64, usize)> {
-        let all = (0..SLOTS).map(|slot| (self.0.load(OWNERS + slot), slot));
+        let all = (0..ROWS).map(|row| (self.0.load(OWNERS + row), row));
         all.take_while(|(id, _)| *id != 0)
     }
 
@@ -174,10 +177,10 @@ impl Rings {
         }
     }
 
-    /// A slot's totals in each step of a range, oldest first. A step after the slot's latest, or a
+    /// A row's totals in each step of a range, oldest first. A step after the row's latest, or a
     /// whole ring before it, gives zeros, because its cell holds another step.
-    fn steps_of(&self, slot: usize, range: Range, end_s: u64) -> impl Iterator<Item = Totals> {
-        let at = first_word(slot);
+    fn steps_of(&self, row: usize, range: Range, end_s: u64) -> impl Iterator<Item = Totals> {
+        let at = first_word(row);
         let latest = self.0.load(at + LATEST_S) / range.step_s();
         let first = range.start_s(end_s) / range.step_s();
         (0..range.steps() as u64).map(move |index| {
@@ -191,16 +194,16 @@ impl Rings {
 
     pub(super) fn steps(&self, id: u64, range: Range, end_s: u64) -> Vec<Totals> {
         match self.owners().find(|(owner, _)| *owner == id) {
-            Some((_, slot)) => self.steps_of(slot, range, end_s).collect(),
+            Some((_, row)) => self.steps_of(row, range, end_s).collect(),
             None => vec![Totals::default(); range.steps()],
         }
     }
 
     pub(super) fn sums(&self, range: Range, end_s: u64) -> Vec<(u64, Totals)> {
         let mut all = Vec::new();
-        for (id, slot) in self.owners().filter(|(id, _)| *id != MEMBER) {
+        for (id, row) in self.owners().filter(|(id, _)| *id != MEMBER) {
             let mut sum = Totals::default();
-            for totals in self.steps_of(slot, range, end_s) {
+            for totals in self.steps_of(row, range, end_s) {
                 add(&mut sum, totals);
             }
             all.push((id, sum));
@@ -208,9 +211,9 @@ impl Rings {
         all
     }
 
-    /// Whether other ids own all slots.
+    /// Whether other ids own all rows.
     pub(super) fn lacks_room_for(&self, id: u64) -> bool {
-        self.owners().filter(|(owner, _)| *owner != id).count() == SLOTS
+        self.owners().filter(|(owner, _)| *owner != id).count() == ROWS
     }
 }
 
@@ -219,38 +222,38 @@ impl Locked<'_> {
         self.rings.0.load(CONFIGURATION)
     }
 
-    /// The first word of the slot of each id that has one, or can take one.
+    /// The first word of the row of each id that has one, or can take one.
     ///
-    /// An id takes a slot only once it has counted something. It takes an unused slot if there is
-    /// one, or else the slot of a rule that `readings` no longer has.
-    fn slots(&self, readings: &Readings) -> BTreeMap<u64, usize> {
+    /// An id takes a row only once it has counted something. It takes an unused row if there is
+    /// one, or else the row of a rule that `readings` no longer has.
+    fn rows(&self, readings: &Readings) -> BTreeMap<u64, usize> {
         let rings = self.rings;
-        let mut slots = BTreeMap::from_iter(rings.owners());
-        let mut unused = slots.len()..SLOTS;
-        let gone = slots.iter().filter(|(id, _)| !readings.0.contains_key(id));
-        let mut abandoned = Vec::from_iter(gone.map(|(id, slot)| (*id, *slot)));
+        let mut rows = BTreeMap::from_iter(rings.owners());
+        let mut unused = rows.len()..ROWS;
+        let gone = rows.iter().filter(|(id, _)| !readings.0.contains_key(id));
+        let mut abandoned = Vec::from_iter(gone.map(|(id, row)| (*id, *row)));
         abandoned.retain(|(id, _)| *id != MEMBER);
         for (id, reading) in &readings.0 {
-            if reading.totals == Totals::default() || slots.contains_key(id) {
+            if reading.totals == Totals::default() || rows.contains_key(id) {
                 continue;
             }
-            let slot = if let Some(slot) = unused.next() {
-                slot
-            } else if let Some((former, slot)) = abandoned.pop() {
-                slots.remove(&former);
-                // The rule may have waited for a slot, so its counts so far have no known time.
-                rings.store(first_word(slot) + SEEN, reading.totals);
+            let row = if let Some(row) = unused.next() {
+                row
+            } else if let Some((former, row)) = abandoned.pop() {
+                rows.remove(&former);
+                // The rule may have waited for a row, so its counts so far have no known time.
+                rings.store(first_word(row) + SEEN, reading.totals);
                 // This hides the former owner's cells from readers, and makes `add` clear them.
-                rings.0.swap(first_word(slot) + LATEST_S, 0);
-                slot
+                rings.0.swap(first_word(row) + LATEST_S, 0);
+                row
             } else {
                 break;
             };
-            rings.0.swap(OWNERS + slot, *id);
-            slots.insert(*id, slot);
+            rings.0.swap(OWNERS + row, *id);
+            rows.insert(*id, row);
         }
-        let all = slots.into_iter();
-        all.map(|(id, slot)| (id, first_word(slot))).collect()
+        let all = rows.into_iter();
+        all.map(|(id, row)| (id, first_word(row))).collect()
     }
 
     /// Adds the growth since the last reading. Returns whether there was any.
@@ -265,7 +268,7 @@ impl Locked<'_> {
         let step_s = Range::Minutes.step_s();
         let is_late = now_s / step_s > read_s / step_s + 1;
         let mut has_grown = false;
-        for (id, at) in self.slots(readings) {
+        for (id, at) in self.rows(readings) {
             let Some(reading) = readings.0.get(&id) else {
                 continue;
             };
@@ -290,7 +293,7 @@ impl Locked<'_> {
         has_grown
     }
 
-    /// Spreads totals evenly over the seconds from `first_s` to `last_s` in each ring of a slot,
+    /// Spreads totals evenly over the seconds from `first_s` to `last_s` in each ring of a row,
     /// and clears the steps that the rings have skipped.
     ///
     /// For example, 10 requests over the seconds 3 to 9 give the step from 0 to 4 two sevenths,
@@ -329,7 +332,7 @@ impl Locked<'_> {
     /// counters of its configuration need not continue the old values.
     pub(super) fn rebase(&self, configuration: u64, readings: &Readings) {
         self.rings.0.swap(CONFIGURATION, configuration);
-        for (id, at) in self.slots(readings) {
+        for (id, at) in self.rows(readings) {
             let reading = readings.0.get(&id).copied().unwrap_or_default();
             self.rings.store(at + SEEN, reading.totals);
         }
@@ -339,6 +342,6 @@ impl Locked<'_> {
 impl Drop for Locked<'_> {
     fn drop(&mut self) {
         // It fails if the lock has expired, and another writer has it.
-        let _ = self.rings.0.cas(LOCKED_UNTIL_NS, self.until_ns, 0);
+        let _ = self.rings.0.cas(LOCKED_UNTIL_NS, self.until.as_nanos(), 0);
     }
 }

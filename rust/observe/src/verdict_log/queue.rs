@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crossbeam_queue::ArrayQueue;
+use gabion_rule::ClusterTime;
 use gabion_support::throttle::Gate;
 
 use super::VerdictLine;
@@ -40,12 +41,17 @@ impl DenialQueue {
 
     /// Queues a denial, real or dry-run, unless the rule's `throttle` drops it or the queue is
     /// full.
-    pub fn push(&self, throttle: &Gate, now_ns: u64, line: impl FnOnce() -> Option<VerdictLine>) {
+    pub fn push(
+        &self,
+        throttle: &Gate,
+        now: ClusterTime,
+        line: impl FnOnce() -> Option<VerdictLine>,
+    ) {
         if self.per_second == 0 {
             return;
         }
         let mut counter = &self.dropped;
-        if let Some(suppressed) = throttle.pass(now_ns, self.per_second)
+        if let Some(suppressed) = throttle.pass(now, self.per_second)
             && let Some(line) = line()
             && self.lines.push(Queued { line, suppressed }).is_ok()
         {

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use gabion_admit::exact::{Claim, Counter, Ending, Hold, Lapse, Ruling};
 use gabion_admit::queue::{Place, complement};
 use gabion_admit::{Reading, Verdict};
-use gabion_rule::{Counted, Key};
+use gabion_rule::{ClusterTime, Counted, Key};
 use gabion_table::in_flight::{Slot, Slots, Want};
 
 use super::{Decided, Host};
@@ -132,8 +132,8 @@ impl Claims {
     }
 
     /// Makes the batch's next decision follow the rulings.
-    pub(super) fn apply(&mut self, batch: &mut Batch, host: &impl Host, now_ns: u64) {
-        self.apply_by(&|check: &Check| host.exact_name(check), batch, host, now_ns);
+    pub(super) fn apply(&mut self, batch: &mut Batch, host: &impl Host, now: ClusterTime) {
+        self.apply_by(&|check: &Check| host.exact_name(check), batch, host, now);
     }
 
     /// As [`Claims::apply`], where `names` gives the counter's name for each check that has claims.
@@ -142,7 +142,7 @@ impl Claims {
         names: Names<'_>,
         batch: &mut Batch,
         host: &impl Host,
-        now_ns: u64,
+        now: ClusterTime,
     ) {
         // This marks the exact checks and drops old rulings, for the previews of `count_attempt`.
         batch.apply(names, &[]);
@@ -152,7 +152,7 @@ impl Claims {
         // A denied request never runs, so it is no attempt.
         if !self.is_denied() {
             for asked in &mut self.0 {
-                asked.count_attempt(batch, host, now_ns);
+                asked.count_attempt(batch, host, now);
             }
         }
         let rulings = self.0.iter().map(|asked| (asked.of_check(), asked.ruling));
@@ -223,7 +223,7 @@ impl Asked {
     /// the owner does not know of all of them. The request is then denied if the attempts in flight
     /// could use up the rest of the limit. A reservation needs none of this, since it has its own
     /// slot.
-    fn count_attempt(&mut self, batch: &mut Batch, host: &impl Host, now_ns: u64) {
+    fn count_attempt(&mut self, batch: &mut Batch, host: &impl Host, now: ClusterTime) {
         let Claim { counter, hits, .. } = self.claim;
         let is_own = |check: &Check| awaited_counter(check, host) == Some(counter);
         if !self.claim.hold.outlasts_decision() || !batch.checks.iter().any(is_own) {
@@ -257,7 +257,7 @@ impl Asked {
             return;
         }
         let others = alike.own + unlike;
-        let mut findings = batch.preview(host, now_ns).findings();
+        let mut findings = batch.preview(host, now).findings();
         let Some(found) = findings.find(|found| is_own(found.check)) else {
             return;
         };
@@ -311,6 +311,6 @@ pub fn reports(
         .collect();
     counters
         .into_iter()
-        .map(|counter| (counter, ending(counter, names, &summary, decided.now_ns)))
+        .map(|counter| (counter, ending(counter, names, &summary, decided.now)))
         .collect()
 }

@@ -4,7 +4,7 @@
 //! request keeps that charge even if it is then denied, so it is previewed against all its rules
 //! beforehand. spec: que-14
 
-use gabion_rule::{Counted, Holds};
+use gabion_rule::{ClusterTime, Counted, Holds};
 
 use super::{Catalog as _, Host, queue, quota};
 use crate::metered::Sight;
@@ -28,14 +28,14 @@ pub fn delay_first(
     batch: &mut Batch,
     host: &impl Host,
     is_queued_elsewhere: bool,
-    now_ns: u64,
+    now: ClusterTime,
 ) -> First {
     // Take the limits of any newer configuration, and mark the checks that can wait in a queue, so
     // that the preview does not count their lack of room as a refusal.
     queue::follow_present(batch, host);
     let has_queue = queue::select(batch, host);
     // Only this member's own slots count, since those of peers may have been freed.
-    let is_refused = batch.is_refused(host, Sight::Own, now_ns);
+    let is_refused = batch.is_refused(host, Sight::Own, now);
     // A request is also refused if its quota could not accrue within its queue's timeout.
     let is_refused = is_refused || quota::too_late(batch, host, 0).is_some();
     // The marks were only for the preview. `Lifecycle::begin` sets them again.

@@ -21,7 +21,7 @@ use std::io::Write as _;
 use gabion_admit::exact::{Claim, Ending, Hold};
 use gabion_rule::in_flight::{Part, Report, Transfer};
 use gabion_rule::own_limits::rows::is_kin;
-use gabion_rule::{Holds, Key, Mode};
+use gabion_rule::{ClusterTime, Holds, Key, Mode};
 use gabion_table::Table;
 use gabion_table::in_flight::Want;
 
@@ -34,8 +34,8 @@ const HANG_UPS: [&[u8]; 3] = [b"499", b"0", b"000"];
 
 /// The time of a late charge, which counts even past the limit, and who counts its findings.
 pub struct Charging<'c> {
-    /// Cluster time.
-    pub now_ns: u64,
+    /// The time of the charge.
+    pub now: ClusterTime,
     /// Gets each finding. None of them denies.
     pub record: &'c mut dyn FnMut(Finding<'_>),
 }
@@ -207,19 +207,19 @@ impl Lifecycle {
                 });
             }
         }
-        let now_ns = charging.now_ns;
+        let now = charging.now;
         // The endings are worked out now, so that they include the charges that are diverted below.
         // They take effect only after the charge, so an owner always sees the grant or its hits.
         let endings = self
             .claims
-            .endings_by(|claim| self.ending_of(claim, holds, &batch, now_ns));
+            .endings_by(|claim| self.ending_of(claim, holds, &batch, now));
         // The adapter takes over the charges whose counters a reload has replaced.
         batch.checks.retain(|check| {
             let mut part = self.pending[check.descriptor].part;
             part.hits = check.hits;
             !host.diverts(check, &part)
         });
-        batch.decide(host, now_ns, |finding, _| (charging.record)(finding));
+        batch.decide(host, now, |finding, _| (charging.record)(finding));
         self.claims.end(host.slots(), |claim| {
             let (_, ending) = endings.iter().find(|(ended, _)| ended == claim)?;
             Some(*ending)
@@ -230,7 +230,13 @@ impl Lifecycle {
     /// How a claim ends when `batch` charges the pending checks of one kind. A reservation's ending
     /// tells the owner the real cost, which can differ from the estimate that was granted. `None`
     /// if it is for none of them.
-    fn ending_of(&self, claim: &Claim, holds: Holds, batch: &Batch, now_ns: u64) -> Option<Ending> {
+    fn ending_of(
+        &self,
+        claim: &Claim,
+        holds: Holds,
+        batch: &Batch,
+        now: ClusterTime,
+    ) -> Option<Ending> {
         let (_, key) = claim.counter;
         let mut due = self.pending.iter().filter(|pending| pending.holds == holds);
         if !due.any(|pending| is_kin(pending.part.key, key)) {
@@ -240,8 +246,8 @@ impl Lifecycle {
         let weight = checks.map(Check::weight).fold(0, u32::saturating_add);
         Some(match (weight, holds) {
             (0, _) => Ending::Unused,
-            (_, Holds::Reservation) => Ending::Settled(now_ns, weight),
-            _ => Ending::Charged(now_ns),
+            (_, Holds::Reservation) => Ending::Settled(now, weight),
+            _ => Ending::Charged(now),
         })
     }
 

@@ -3,8 +3,8 @@
 
 use gabion_admit::exact::Claim;
 use gabion_admit::queue::Place;
-use gabion_rule::Counted;
 use gabion_rule::own_limits::rows::is_kin;
+use gabion_rule::{ClusterTime, Counted};
 
 use super::Host;
 use super::queue::{Outcome, Queued, place_of, queue_of};
@@ -48,14 +48,14 @@ fn lacking(batch: &Batch) -> impl Iterator<Item = Finding<'_>> {
 
 /// Whether a request lacks quota although the owners have granted its claims. That happens if this
 /// member's clock is behind the owner's, so that its window is still used up.
-pub(super) fn is_lacking(batch: &mut Batch, host: &impl Host, now_ns: u64) -> bool {
+pub(super) fn is_lacking(batch: &mut Batch, host: &impl Host, now: ClusterTime) -> bool {
     if !batch.checks.iter().any(|check| check.is_queued) {
         return false;
     }
     // Without the rulings, the preview shows the local counts alone.
     batch.apply(&|check: &Check| host.exact_name(check), &[]);
     // `Sight::Own` also leaves out what peers have reserved, which the owner has allowed for.
-    batch.preview_with(host, Sight::Own, now_ns);
+    batch.preview_with(host, Sight::Own, now);
     lacking(batch).next().is_some()
 }
 

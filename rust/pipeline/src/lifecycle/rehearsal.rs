@@ -14,8 +14,8 @@
 // defines: que-7
 
 use gabion_admit::exact::Ruling;
-use gabion_rule::Holds;
 use gabion_rule::queue::Queue;
+use gabion_rule::{ClusterTime, Holds};
 use gabion_table::in_flight::Want;
 
 use super::queue::{Outcome, Queued, queue_of};
@@ -27,7 +27,7 @@ use crate::stats::Said;
 
 /// Prepares the decision, which must follow at once, of the dry runs that have a queue. Returns the
 /// last that would wait.
-pub fn rehearse(batch: &mut Batch, host: &impl Host, now_ns: u64) -> Option<Queued> {
+pub fn rehearse(batch: &mut Batch, host: &impl Host, now: ClusterTime) -> Option<Queued> {
     let mut queued = None;
     for position in 0..batch.checks.len() {
         let check = &batch.checks[position];
@@ -40,7 +40,7 @@ pub fn rehearse(batch: &mut Batch, host: &impl Host, now_ns: u64) -> Option<Queu
         };
         let would_wait = match check.meter.holds {
             Holds::Slot => take_slot(batch, position, queue, host),
-            _ => take_quota(batch, position, queue, host, now_ns),
+            _ => take_quota(batch, position, queue, host, now),
         };
         if would_wait {
             queued = Some(Queued::count(
@@ -97,11 +97,11 @@ fn take_quota(
     position: usize,
     queue: Queue,
     host: &impl Host,
-    now_ns: u64,
+    now: ClusterTime,
 ) -> bool {
     // `awaits_quota` requires this mark. It is corrected below.
     batch.checks[position].is_queued = true;
-    batch.preview(host, now_ns);
+    batch.preview(host, now);
     let Some(found) = batch.findings().nth(position) else {
         return false;
     };

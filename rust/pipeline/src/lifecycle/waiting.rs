@@ -21,8 +21,8 @@
 use gabion_admit::Outcome;
 use gabion_admit::exact::{Claim, Hold, Ruling};
 use gabion_admit::queue::{Place, Queueing};
-use gabion_rule::Counted;
 use gabion_rule::own_limits::rows::is_kin;
+use gabion_rule::{ClusterTime, Counted, Monotonic};
 
 use super::claims::Claims;
 use super::queue::{self, Queued, Rivals, Waited};
@@ -35,16 +35,16 @@ use crate::{Batch, Check};
 /// not come from the driver's wait for an owner, so asking again would end in the same way.
 const LAPSE_MIN_NS: u64 = 10_000_000;
 
-/// A request that has been sent to a queue. Times are cluster time.
+/// A request that has been sent to a queue.
 #[derive(Debug)]
 pub(super) struct Wait {
     /// When it first joined a queue.
-    arrived_ns: u64,
+    arrived_at: ClusterTime,
     /// When its current claims were made.
-    asked_ns: u64,
+    asked_at: ClusterTime,
     /// Its arrival in monotonic time, once that is known. Queues are ordered by this time, so a
     /// request that enters again keeps its place.
-    place_ns: Option<u64>,
+    arrived_mono: Option<Monotonic>,
     /// Whether this member's own counter had no room at its last turn. The driver then pauses
     /// before it asks again, since the owner would grant at once. See
     /// [`Queueing::has_lacked_quota`].
@@ -59,35 +59,35 @@ impl Lifecycle {
         batch: &mut Batch,
         host: &impl Host,
         terms: Terms,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Vec<Claim>> {
         // Manual bans and exemptions are applied before the queues, since an exempt key takes no
         // slot.
-        batch.follow_manual(host, now_ns);
+        batch.follow_manual(host, now);
         // In an nginx worker that a reload has replaced, the new configuration's limits apply.
         queue::follow_present(batch, host);
         // A request that has waited enters again only if its turns were of no use. A new one enters
         // unless there is no driver, or it has waited for an owner outside any queue.
         let must_enter = match &self.wait {
-            Some(_) => !self.take_turns(batch, host, now_ns),
+            Some(_) => !self.take_turns(batch, host, now),
             None => terms.can_ask && !self.is_resumed(),
         };
         if must_enter {
             self.claims = Claims::default();
-            if let Some(claims) = self.enter(batch, host, terms, now_ns) {
+            if let Some(claims) = self.enter(batch, host, terms, now) {
                 return Some(claims);
             }
         } else if self.wait.is_none() {
-            self.claims.apply(batch, host, now_ns);
+            self.claims.apply(batch, host, now);
         }
         // Dry runs never wait, but report whether they would have.
-        self.queued = self.queued.or(rehearse(batch, host, now_ns));
+        self.queued = self.queued.or(rehearse(batch, host, now));
         None
     }
 
-    fn waited_ns(&self, now_ns: u64) -> u64 {
+    fn waited_ns(&self, now: ClusterTime) -> u64 {
         let wait = self.wait.as_deref();
-        wait.map_or(0, |wait| now_ns.saturating_sub(wait.arrived_ns))
+        wait.map_or(0, |wait| now.nanos_since(wait.arrived_at))
     }
 
     /// Seats or refuses the request, or returns the claims that it must wait for.
@@ -96,18 +96,18 @@ impl Lifecycle {
         batch: &mut Batch,
         host: &impl Host,
         terms: Terms,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Option<Vec<Claim>> {
         let has_queue = queue::select(batch, host);
         let is_returning = self.wait.is_some();
         // Only checks that never wait, such as dry runs, have queues here.
         if !has_queue && !is_returning {
-            return self.ask(batch, host, terms, now_ns);
+            return self.ask(batch, host, terms, now);
         }
         // The claims other than those for queued slots: of exact rules, and to confirm peers'
         // slots.
-        let others = terms.claims(batch, host, now_ns);
-        if self.is_refused(batch, host, terms, now_ns) {
+        let others = terms.claims(batch, host, now);
+        if self.is_refused(batch, host, terms, now) {
             return None;
         }
         // A request that comes back must ask again rather than take a free slot at once, or it
@@ -116,17 +116,17 @@ impl Lifecycle {
         if others.is_empty() && !is_returning && queue::seat(batch, host, Rivals::All) {
             return None;
         }
-        let claims = placed_claims(batch, others, host, is_returning, now_ns);
+        let claims = placed_claims(batch, others, host, is_returning, now);
         self.claims = Claims::placed(claims.iter().copied());
         let wait = self.wait.get_or_insert_with(|| {
             Box::new(Wait {
-                arrived_ns: now_ns,
-                asked_ns: now_ns,
-                place_ns: None,
+                arrived_at: now,
+                asked_at: now,
+                arrived_mono: None,
                 has_lacked_quota: false,
             })
         });
-        wait.asked_ns = now_ns;
+        wait.asked_at = now;
         Some(claims.into_iter().map(|(claim, _)| claim).collect())
     }
 
@@ -137,11 +137,11 @@ impl Lifecycle {
         batch: &mut Batch,
         host: &impl Host,
         terms: Terms,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> bool {
         // This previews the batch, counting only the slots that are sure to be in use.
-        if !batch.is_refused(host, Sight::sure_of(terms.hold()), now_ns) {
-            let waited_ns = self.waited_ns(now_ns);
+        if !batch.is_refused(host, Sight::sure_of(terms.hold()), now) {
+            let waited_ns = self.waited_ns(now);
             let Some(check) = quota::too_late(batch, host, waited_ns) else {
                 return false;
             };
@@ -170,15 +170,15 @@ impl Lifecycle {
     /// `is_granted` covers only the claims with a queue, whereas `is_denied` covers all. Both can
     /// be false, after a lapse. The request then goes on if it finds room here. Otherwise it waits
     /// again only if it has time left, and the lapse took at least `LAPSE_MIN_NS`.
-    fn take_turns(&mut self, batch: &mut Batch, host: &impl Host, now_ns: u64) -> bool {
+    fn take_turns(&mut self, batch: &mut Batch, host: &impl Host, now: ClusterTime) -> bool {
         let Some(wait) = self.wait.as_deref() else {
             return true;
         };
         let waited = Waited {
-            for_ns: now_ns.saturating_sub(wait.arrived_ns),
-            has_restarted: wait.asked_ns != wait.arrived_ns,
+            for_ns: now.nanos_since(wait.arrived_at),
+            has_restarted: wait.asked_at != wait.arrived_at,
         };
-        let has_lapsed = now_ns.saturating_sub(wait.asked_ns) >= LAPSE_MIN_NS;
+        let has_lapsed = now.nanos_since(wait.asked_at) >= LAPSE_MIN_NS;
         let is_unasked = |ruling| ruling == Ruling::Unasked;
         if self.claims.rulings().all(is_unasked) {
             // The driver recalls a request by leaving all its claims unasked.
@@ -200,7 +200,7 @@ impl Lifecycle {
             // Counters that a reload of nginx has replaced must not overrule the grants.
             quota::trust_grants(batch, host);
         }
-        let lacks_quota = !is_denied && quota::is_lacking(batch, host, now_ns);
+        let lacks_quota = !is_denied && quota::is_lacking(batch, host, now);
         if lacks_quota || (!is_denied && !queue::seat(batch, host, Rivals::Own)) {
             // The request is not denied, but finds no room here. It waits again if it has time.
             if (is_granted || has_lapsed) && has_time {
@@ -215,7 +215,7 @@ impl Lifecycle {
             }
         }
         let names = &|check: &Check| name_of(check, host, true);
-        self.claims.apply_by(names, batch, host, now_ns);
+        self.claims.apply_by(names, batch, host, now);
         self.queued = queue::count_exits(self.claims.of_queues(), batch, host, waited);
         true
     }
@@ -236,8 +236,8 @@ impl Lifecycle {
 
     /// How the claims of [`Lifecycle::begin`] wait, if any has a queue. The adapter passes this to
     /// the driver with the claims. The first call fixes the request's place in its queues at
-    /// `mono_ns`.
-    pub fn queueing(&mut self, mono_ns: u64) -> Option<Queueing> {
+    /// `now`.
+    pub fn queueing(&mut self, now: Monotonic) -> Option<Queueing> {
         let wait = self.wait.as_deref_mut()?;
         let places = self.claims.places();
         if places.iter().all(Option::is_none) {
@@ -245,9 +245,9 @@ impl Lifecycle {
         }
         Some(Queueing {
             places,
-            is_returning: wait.place_ns.is_some(),
+            is_returning: wait.arrived_mono.is_some(),
             has_lacked_quota: std::mem::take(&mut wait.has_lacked_quota),
-            arrived_ns: *wait.place_ns.get_or_insert(mono_ns),
+            arrived_at: *wait.arrived_mono.get_or_insert(now),
         })
     }
 
@@ -266,11 +266,11 @@ fn placed_claims(
     exact: Vec<Claim>,
     host: &impl Host,
     is_returning: bool,
-    now_ns: u64,
+    now: ClusterTime,
 ) -> Vec<(Claim, Option<Place>)> {
-    let mut unplaced = confirmations(batch, &exact, host, now_ns);
+    let mut unplaced = confirmations(batch, &exact, host, now);
     if is_returning {
-        unplaced.extend(claims_of_moved(batch, host, now_ns));
+        unplaced.extend(claims_of_moved(batch, host, now));
     }
     let mut claims = queue::claims(batch, host);
     claims.extend(
@@ -307,7 +307,7 @@ fn is_judged_by_driver(check: &Check, host: &impl Host) -> bool {
 fn claims_of_moved<'b>(
     batch: &'b Batch,
     host: &'b impl Host,
-    now_ns: u64,
+    now: ClusterTime,
 ) -> impl Iterator<Item = Claim> + 'b {
     batch.findings().filter_map(move |found| {
         let check = found.check;
@@ -315,7 +315,7 @@ fn claims_of_moved<'b>(
             return None;
         }
         let name = name_of(check, host, true)?;
-        let ask = found.ask(host, false, now_ns);
+        let ask = found.ask(host, false, now);
         Some(Claim {
             counter: (name, ask.row),
             hits: ask.hits,
@@ -327,7 +327,12 @@ fn claims_of_moved<'b>(
 
 /// The claims for the slots and reservations that have no queue and no claim yet. Peers can fill
 /// those during the wait, so each claim has them confirm what they hold once the wait is over.
-fn confirmations(batch: &Batch, claims: &[Claim], host: &impl Host, now_ns: u64) -> Vec<Claim> {
+fn confirmations(
+    batch: &Batch,
+    claims: &[Claim],
+    host: &impl Host,
+    now: ClusterTime,
+) -> Vec<Claim> {
     let mut all = Vec::<Claim>::new();
     for found in batch.findings() {
         let check = found.check;
@@ -338,7 +343,7 @@ fn confirmations(batch: &Batch, claims: &[Claim], host: &impl Host, now_ns: u64)
         let name = check.meter.name;
         let mut counters = claims.iter().map(|claim| claim.counter);
         if !counters.any(|(other, row)| other == name && is_kin(row, check.key)) {
-            let ask = found.ask(host, true, now_ns);
+            let ask = found.ask(host, true, now);
             let counter = (name, ask.row);
             match all
                 .iter_mut()

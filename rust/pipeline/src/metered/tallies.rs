@@ -3,6 +3,7 @@
 //! Such a key also has a fine or a coarse row (see [`Tally`]). Its limit can change, so its usage
 //! is always the sum of its rows. spec: bud-3, bud-4
 
+use gabion_rule::ClusterTime;
 use gabion_rule::own_limits::rows::{self, Rows as _, Tally, WHOLE_MAX};
 use gabion_table::limits::OPEN_LIMIT;
 use gabion_table::{Mem, Table};
@@ -40,12 +41,12 @@ impl Check {
     }
 
     /// The row that its hits are charged to.
-    pub(crate) fn tally(&self, table: &Table<impl Mem>, now_ns: u64) -> Tally {
+    pub(crate) fn tally(&self, table: &Table<impl Mem>, now: ClusterTime) -> Tally {
         if self.is_fine() {
             Tally::Fine
         } else if self.is_large() {
             // The ordinary row until that is nearly full, and then the coarse row.
-            table.tally_for(self.index, self.key, self.hits, now_ns)
+            table.tally_for(self.index, self.key, self.hits, now)
         } else {
             Tally::Ordinary
         }
@@ -54,7 +55,12 @@ impl Check {
     /// The hits of its key that are not in the count of `tally`, which are mainly those of its
     /// other rows. The remainder of the charged row is left out, since the caller reads that
     /// itself.
-    pub(crate) fn hits_beside(&self, tally: Tally, table: &Table<impl Mem>, now_ns: u64) -> u64 {
+    pub(crate) fn hits_beside(
+        &self,
+        tally: Tally,
+        table: &Table<impl Mem>,
+        now: ClusterTime,
+    ) -> u64 {
         let is_window = table
             .plan(self.index)
             .is_some_and(|plan| plan.as_window().is_some());
@@ -64,7 +70,7 @@ impl Check {
         if tally == Tally::Ordinary && !has_further_rows {
             return 0;
         }
-        let rows = table.rows_at(self.index, now_ns);
+        let rows = table.rows_at(self.index, now);
         let unit = self.meter.unit;
         let others = Tally::ALL.into_iter().filter(|other| *other != tally);
         let mut hits: u64 = others.map(|other| other.hits(&rows, self.key, unit)).sum();
@@ -83,22 +89,22 @@ impl Check {
         table: &Table<impl Mem>,
         mut hits: u64,
         limit: u64,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> bool {
         let Check { index, key, .. } = *self;
         let unit = self.meter.unit;
-        let has_further_rows = self.hits_beside(Tally::Ordinary, table, now_ns) > 0;
+        let has_further_rows = self.hits_beside(Tally::Ordinary, table, now) > 0;
         if has_further_rows {
-            hits -= u64::from(self.refund_units(table, Tally::Fine, hits, 0, now_ns));
+            hits -= u64::from(self.refund_units(table, Tally::Fine, hits, 0, now));
             let coarse = u64::from(Tally::Coarse.unit(unit));
-            let ordinary = Tally::Ordinary.hits(&table.rows_at(index, now_ns), key, unit);
+            let ordinary = Tally::Ordinary.hits(&table.rows_at(index, now), key, unit);
             // Refund the whole coarse units in `hits`. If the ordinary row has too few hits for the
             // rest, one more coarse unit is refunded, and the excess is charged again.
             let units = (hits / coarse).max(hits.saturating_sub(ordinary).div_ceil(coarse));
-            let units = self.refund_units(table, Tally::Coarse, units, 0, now_ns);
+            let units = self.refund_units(table, Tally::Coarse, units, 0, now);
             let refunded = u64::from(units) * coarse;
             let excess = narrow(refunded.saturating_sub(hits));
-            table.add_coarse_remainder(index, key, excess, now_ns);
+            table.add_coarse_remainder(index, key, excess, now);
             hits = hits.saturating_sub(refunded);
         }
         let units = hits / u64::from(unit);
@@ -108,11 +114,11 @@ impl Check {
             true => 0,
             false => narrow(limit.div_ceil(unit.into())),
         };
-        let refunded = self.refund_units(table, Tally::Ordinary, units, limit, now_ns);
+        let refunded = self.refund_units(table, Tally::Ordinary, units, limit, now);
         // Less than a unit is refunded as a remainder, under the key that counts this key's
         // refunds.
         let rest = narrow(hits % u64::from(unit));
-        let lost = table.add_remainder(index, key.refunds(), rest, now_ns);
+        let lost = table.add_remainder(index, key.refunds(), rest, now);
         refunded >= narrow(units) && lost.is_none()
     }
 
@@ -124,9 +130,9 @@ impl Check {
         tally: Tally,
         units: u64,
         limit: u32,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> u32 {
         let row = tally.key(self.key);
-        table.refund(self.index, row, narrow(units), limit, now_ns)
+        table.refund(self.index, row, narrow(units), limit, now)
     }
 }

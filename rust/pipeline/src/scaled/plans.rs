@@ -28,7 +28,7 @@
 // defines: bkt-17
 
 use gabion_rule::own_limits::buckets::KeyPlan;
-use gabion_rule::{Holds, Key, RuleIdx};
+use gabion_rule::{ClusterTime, Holds, Key, RuleIdx};
 use gabion_table::{Mem, Table};
 use smallvec::SmallVec;
 
@@ -51,7 +51,7 @@ pub struct Plans<'t, M: Mem> {
     table: &'t Table<M>,
     rule: RuleIdx,
     key: Key,
-    now_ns: u64,
+    now: ClusterTime,
     /// The request's plan.
     own: KeyPlan,
     /// The key of the row that decides: the own plan's, or the row that it shares as a guest.
@@ -71,13 +71,19 @@ pub struct Plans<'t, M: Mem> {
 impl<'t, M: Mem> Plans<'t, M> {
     /// Reads a key's markers, for a request under whose plan a hit takes `scale` parts. It writes
     /// nothing.
-    pub fn find(table: &'t Table<M>, rule: RuleIdx, key: Key, scale: u32, now_ns: u64) -> Self {
+    pub fn find(
+        table: &'t Table<M>,
+        rule: RuleIdx,
+        key: Key,
+        scale: u32,
+        now: ClusterTime,
+    ) -> Self {
         let mut found = None;
         let mut first: Option<(KeyPlan, u64)> = None;
         let mut others = SmallVec::<[KeyPlan; 2 * PLANS_MAX]>::new();
         let mut larger_marked = 0;
         let mut smaller_marked = 0;
-        table.each_plan(rule, key, now_ns, &mut |plan, marked| {
+        table.each_plan(rule, key, now, &mut |plan, marked| {
             if plan.scale < scale {
                 larger_marked = marked.max(larger_marked);
             } else if plan.scale > scale {
@@ -106,14 +112,14 @@ impl<'t, M: Mem> Plans<'t, M> {
             scale,
             is_first: false,
         };
-        let mut marked = 0;
+        let marked = found.map_or(0, |(_, marked)| marked);
         let mut guest_of = None;
-        if let Some(known) = found {
-            (own, marked) = known;
+        if let Some((plan, _)) = found {
+            own = plan;
         } else if others.is_empty() {
             // The key has no markers, so this is its first plan, unless the derived row still has
             // debt. A debt can outlast its marker, as when the marker is evicted.
-            own.is_first = table.read(rule, own.row(key), now_ns).used == 0;
+            own.is_first = table.read(rule, own.row(key), now).used == 0;
         } else if others.len() >= PLANS_MAX {
             // The key has too many plans, so this one shares the row of the nearest scale.
             let all = others.iter().copied();
@@ -125,7 +131,7 @@ impl<'t, M: Mem> Plans<'t, M> {
             table,
             rule,
             key,
-            now_ns,
+            now,
             own,
             row,
             marked,
@@ -137,13 +143,17 @@ impl<'t, M: Mem> Plans<'t, M> {
     }
 
     /// `None` unless the check is counted in parts.
-    pub(crate) fn of(store: &'t impl Store<Mem = M>, check: &Check, now_ns: u64) -> Option<Self> {
+    pub(crate) fn of(
+        store: &'t impl Store<Mem = M>,
+        check: &Check,
+        now: ClusterTime,
+    ) -> Option<Self> {
         if check.scale == 0 || !check.mode.counts() {
             return None;
         }
         let table = store.counters(check.zone)?;
         let Check { index, key, .. } = *check;
-        Some(Plans::find(table, index, key, check.scale, now_ns))
+        Some(Plans::find(table, index, key, check.scale, now))
     }
 
     /// The key of the row that decides.
@@ -167,7 +177,7 @@ impl<'t, M: Mem> Plans<'t, M> {
         let mut markers = SmallVec::<[(KeyPlan, u64); 2 * PLANS_MAX]>::new();
         markers.extend(self.others.iter().map(|other| (*other, 0)));
         let table = self.table;
-        table.each_plan(self.rule, self.key, self.now_ns, &mut |plan, marked| {
+        table.each_plan(self.rule, self.key, self.now, &mut |plan, marked| {
             if let Some((_, most)) = markers.iter_mut().find(|(other, _)| *other == plan) {
                 *most = marked.max(*most);
             }
@@ -202,7 +212,7 @@ impl<'t, M: Mem> Plans<'t, M> {
 
     /// The debt of the `source` row, in the own plan's parts.
     fn owed(&self, source: Key) -> u64 {
-        let parts = self.table.read(self.rule, source, self.now_ns).used;
+        let parts = self.table.read(self.rule, source, self.now).used;
         let mut others = self.others.iter();
         match others.find(|other| other.row(self.key) == source) {
             Some(other) => self.converted(parts, *other),
@@ -260,12 +270,12 @@ impl<'t, M: Mem> Plans<'t, M> {
         let seed = self.seed(check);
         // Another thread may be beginning the same plan, so look again. That thread sets the marker
         // before it charges. If there is still no marker, `seed` has none of its hits.
-        *self = Plans::find(self.table, self.rule, self.key, self.own.scale, self.now_ns);
+        *self = Plans::find(self.table, self.rule, self.key, self.own.scale, self.now);
         if self.is_new() {
-            self.table.seed_plan(self.rule, self.row, seed, self.now_ns);
+            self.table.seed_plan(self.rule, self.row, seed, self.now);
             self.keep(seed);
             // Reads the new marker, so that the plan no longer counts as new.
-            *self = Plans::find(self.table, self.rule, self.key, self.own.scale, self.now_ns);
+            *self = Plans::find(self.table, self.rule, self.key, self.own.scale, self.now);
         }
     }
 
@@ -277,12 +287,12 @@ impl<'t, M: Mem> Plans<'t, M> {
             let scale = u64::from(other.scale);
             if check.refund {
                 let parts = narrow(check.hits.saturating_mul(scale));
-                self.table.refund(self.rule, row, parts, 0, self.now_ns);
+                self.table.refund(self.rule, row, parts, 0, self.now);
             } else if hits > 0 {
                 let parts = hits.saturating_mul(scale);
                 // The marker must outlast this debt too. If all markers drained first, the next
                 // plan would count as a first one, and take the key's own row with this debt in it.
-                owed = owed.max(self.table.mirror(self.rule, row, parts, self.now_ns));
+                owed = owed.max(self.table.mirror(self.rule, row, parts, self.now));
             }
         }
         // A guest has no marker, and a request that is banned or has a limit of 0 keeps no plan
@@ -297,7 +307,7 @@ impl<'t, M: Mem> Plans<'t, M> {
     fn keep(&self, owed: u64) {
         let marker = self.own.marker(self.key);
         let table = self.table;
-        let marked = table.keep_marker(self.rule, marker, self.marked, owed, self.now_ns);
+        let marked = table.keep_marker(self.rule, marker, self.marked, owed, self.now);
         // The order of markers matters only among several plans.
         if self.others.is_empty() {
             return;
@@ -307,7 +317,7 @@ impl<'t, M: Mem> Plans<'t, M> {
         let wanted = leading.max(self.larger_marked);
         // A difference within one step is left alone, so that most requests write nothing.
         if wanted > marked + step {
-            table.raise_marker(self.rule, marker, marked, wanted, self.now_ns);
+            table.raise_marker(self.rule, marker, marked, wanted, self.now);
         }
     }
 }

@@ -3,14 +3,16 @@
 use gabion_admit::{GcraPlan, Plan, Reading};
 use gabion_rule::own_limits::buckets::KeyPlan;
 use gabion_rule::own_limits::{OwnLimit, rows};
-use gabion_rule::{Algorithm, Applies, Counted, CounterIdentity, Holds, Key, Meter, Mode, Sliding};
+use gabion_rule::{
+    Algorithm, Applies, ClusterTime, Counted, CounterIdentity, Holds, Key, Meter, Mode, Sliding,
+};
 use gabion_table::{RawMem, SubSpec, Table};
 
-use crate::{Batch, Check, Cost, Store};
+use crate::{Batch, Check, Cost, Location, Store};
 
 const SECOND_NS: u64 = 1_000_000_000;
 const PERIOD_NS: u64 = 1_000 * SECOND_NS;
-const START_NS: u64 = 1_800_000 * PERIOD_NS;
+const START: ClusterTime = ClusterTime::from_nanos(1_800_000 * PERIOD_NS);
 const PARTS: u32 = 1 << 28;
 const KEY: Key = Key {
     a: 0x1234_5678_9abc,
@@ -20,7 +22,7 @@ const KEY: Key = Key {
 struct Member {
     table: Table<RawMem>,
     unit: u32,
-    now_ns: u64,
+    now: ClusterTime,
 }
 
 impl Store for Member {
@@ -48,7 +50,7 @@ impl Member {
         Member {
             table: Table::private(1 << 20, &[spec]).unwrap(),
             unit,
-            now_ns: START_NS,
+            now: START,
         }
     }
 
@@ -86,7 +88,7 @@ impl Member {
             limit: None,
             counted: Counted::Now,
         };
-        let mut check = Check::new(applies, (0, 0), Mode::Enforce, cost);
+        let mut check = Check::new(applies, Location::in_first_zone(0), Mode::Enforce, cost);
         if self.unit > 1 {
             check = check.metered(Meter::new(1, self.unit, Holds::Nothing), limit);
         }
@@ -98,8 +100,8 @@ impl Member {
     /// Decides a request, and asserts that a preview gives the same outcome.
     fn ask(&self, limit: u64, hits: u64) -> Answer {
         let mut batch = self.batch(limit, Cost { hits, ..Cost::ONE });
-        let previewed = batch.preview(self, self.now_ns).denied;
-        let summary = batch.decide(self, self.now_ns, |_, _| {});
+        let previewed = batch.preview(self, self.now).denied;
+        let summary = batch.decide(self, self.now, |_, _| {});
         assert_eq!(previewed, summary.denied, "{hits} under {limit}");
         let verdict = summary.findings().next().unwrap().charge.verdict;
         Answer {
@@ -115,7 +117,7 @@ impl Member {
             refund: true,
             ..Cost::ONE
         };
-        self.batch(limit, cost).decide(self, self.now_ns, |_, _| {});
+        self.batch(limit, cost).decide(self, self.now, |_, _| {});
     }
 
     fn admits(&self, limit: u64) -> u64 {
@@ -127,7 +129,7 @@ impl Member {
     }
 
     fn used(&self) -> u64 {
-        rows::used(&self.table.rows_at(0, self.now_ns), KEY, self.unit)
+        rows::used(&self.table.rows_at(0, self.now), KEY, self.unit)
     }
 }
 
@@ -160,7 +162,7 @@ fn a_bucket_keeps_its_hits_up_to_the_new_burst() {
             // It refills at the new rate from the first request on.
             let wait_ns = member.ask(new, 1).wait_ns;
             assert!(wait_ns.abs_diff(PERIOD_NS / new) < SECOND_NS / 10, "{case}");
-            member.now_ns += PERIOD_NS / 2 + SECOND_NS / 1_000;
+            member.now += PERIOD_NS / 2 + SECOND_NS / 1_000;
             assert_eq!(member.admits(new), new / 2, "{case}");
         }
     }
@@ -175,7 +177,7 @@ fn a_new_plan_begins_with_the_debt_of_the_last_and_not_of_a_larger_one_before() 
         for plan in [30, 40, 41, 42] {
             // The first plan refills 1,048 hits in this time, and the others none.
             assert_eq!(member.admits(plan), plan - owed, "{spent}, then {plan}");
-            member.now_ns += SECOND_NS;
+            member.now += SECOND_NS;
             owed = plan;
         }
     }
@@ -185,9 +187,9 @@ fn a_new_plan_begins_with_the_debt_of_the_last_and_not_of_a_larger_one_before() 
 fn a_plan_that_was_left_for_a_larger_one_adds_no_debt() {
     let mut member = Member::bucket();
     assert_eq!(member.admits(32), 32);
-    member.now_ns += SECOND_NS;
+    member.now += SECOND_NS;
     assert!(member.ask(1 << 20, 1).is_allowed);
-    member.now_ns += SECOND_NS;
+    member.now += SECOND_NS;
     assert_eq!(member.admits(64), 64);
 }
 
@@ -204,9 +206,9 @@ fn the_markers_of_alternating_plans_stay_low() {
     for plan in [512, 1_024].into_iter().cycle().take(400) {
         assert!(member.ask(plan, 1).is_allowed);
     }
-    member.now_ns += 2 * PERIOD_NS;
+    member.now += 2 * PERIOD_NS;
     let table = &member.table;
-    table.each_plan(0, KEY, member.now_ns, &mut |plan, _| panic!("{plan:?}"));
+    table.each_plan(0, KEY, member.now, &mut |plan, _| panic!("{plan:?}"));
 }
 
 #[test]
@@ -218,18 +220,18 @@ fn alternating_plans_get_what_the_largest_allows_and_no_more() {
         let mut member = Member::bucket();
         assert!(member.ask(LARGEST, 1).is_allowed);
         // When the textbook bucket of the largest plan is full again.
-        let mut full_ns = member.now_ns + hit_ns;
+        let mut full_at = member.now + hit_ns;
         for step in 0..3_000 {
-            member.now_ns += dice.below(4) * hit_ns;
+            member.now += dice.below(4) * hit_ns;
             let plan = dice.pick(&[4, 32, 128, LARGEST]);
             let hits = 1 + dice.below(4);
-            let after_ns = full_ns.max(member.now_ns) + hits * hit_ns;
-            let fits = after_ns <= member.now_ns + PERIOD_NS;
+            let full_after = full_at.max(member.now) + hits * hit_ns;
+            let fits = full_after <= member.now + PERIOD_NS;
             let is_allowed = member.ask(plan, hits).is_allowed;
             let is_right = is_allowed == fits || (fits && plan < LARGEST);
             assert!(is_right, "seed {seed}, step {step}, plan {plan}");
             if is_allowed {
-                full_ns = after_ns;
+                full_at = full_after;
             }
         }
     }
@@ -243,9 +245,9 @@ fn a_key_returns_to_its_own_row_and_refunds_reach_every_plan() {
     member.refund(64, 12);
     assert_eq!(member.ask(64, 0).reading.used, 4);
     assert_eq!(member.admits(8), 8);
-    member.now_ns += 2 * PERIOD_NS;
+    member.now += 2 * PERIOD_NS;
     assert_eq!(member.admits(64), 64);
-    let own_row = member.table.read(0, KEY, member.now_ns);
+    let own_row = member.table.read(0, KEY, member.now);
     assert_eq!(own_row.used, PARTS.into());
 }
 
@@ -259,9 +261,9 @@ fn of_two_first_plans_the_one_with_more_debt_has_the_keys_row() {
         is_first: true,
     };
     let table = &member.table;
-    let now_ns = member.now_ns;
-    let owed = table.mirror(0, KEY, PARTS.into(), now_ns);
-    table.keep_marker(0, earlier.marker(KEY), 0, owed, now_ns);
+    let now = member.now;
+    let owed = table.mirror(0, KEY, PARTS.into(), now);
+    table.keep_marker(0, earlier.marker(KEY), 0, owed, now);
     assert_eq!(member.admits(1_024), 1_024 - 8);
 }
 
@@ -320,11 +322,11 @@ fn a_sliding_window_waits_for_whichever_row_expires() {
     let bucket_ns = PERIOD_NS / 10;
     for hits in [2_000_000_000, 3_000_000_000, 4_000_000_000] {
         assert!(member.ask(limit, hits).is_allowed);
-        member.now_ns += bucket_ns;
+        member.now += bucket_ns;
     }
     assert_eq!(member.ask(limit, 1_000_000_000).wait_ns, 7 * bucket_ns);
     assert_eq!(member.ask(limit, 4_000_000_000).wait_ns, 8 * bucket_ns);
-    member.now_ns += 7 * bucket_ns;
+    member.now += 7 * bucket_ns;
     assert_eq!(member.used(), 7_000_000_000);
     assert!(!member.ask(1_000, 1).is_allowed);
     assert!(member.ask(limit, 2_000_000_000).is_allowed);

@@ -20,7 +20,7 @@
 use std::collections::BTreeMap;
 
 use gabion_node::{Interval, Renumbering};
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, RuleIdx};
 
 use crate::replay::{Entry, Replay, is_of, sum_hits};
 
@@ -36,7 +36,7 @@ struct Carry {
     /// clock. Unlike a `tat` it is absolute, so it stays valid as time passes.
     full_at: i64,
     /// When the first narrow interval expires. Until then the history is the better source.
-    whole_until_ns: u64,
+    complete_until: ClusterTime,
 }
 
 /// What a key's history lacks.
@@ -45,7 +45,7 @@ pub(super) struct Missing {
     /// An interval that needs a checkpoint, with the `tat` after its hits, in ticks from now.
     pub(super) checkpoint: Option<(Interval, i64)>,
     /// When to look again.
-    pub(super) wake_ns: Option<u64>,
+    pub(super) wake_at: Option<ClusterTime>,
 }
 
 /// The carried debts of at most `max` keys.
@@ -54,12 +54,12 @@ pub(super) struct Carried {
     all: BTreeMap<(RuleIdx, Key), Carry>,
     max: usize,
     /// When `expire` last scanned `all`.
-    expired_ns: u64,
+    expired_at: ClusterTime,
 }
 
 /// When the hits of an interval are assumed to have reached every member: a second after its end.
-fn settled_ns(interval: Interval) -> u64 {
-    interval.after_ns(1) + 1_000_000_000
+fn settled_at(interval: Interval) -> ClusterTime {
+    interval.after(1) + 1_000_000_000
 }
 
 /// The ticks of the hits in the intervals whose start `is_in` accepts. The history is net of
@@ -67,16 +67,21 @@ fn settled_ns(interval: Interval) -> u64 {
 ///
 /// Only intervals of this member's width and rate count. Hits in other intervals enter a carry only
 /// through the `tat` from which `update` computes it.
-fn charged(replay: &Replay<'_>, history: &[Entry], is_in: impl Fn(u64) -> bool) -> i64 {
+fn charged(replay: &Replay<'_>, history: &[Entry], is_in: impl Fn(ClusterTime) -> bool) -> i64 {
     let ours = history.iter().filter(|entry| is_of(replay.series, entry));
-    sum_hits(ours.filter(|(interval, _)| is_in(interval.start_ns))) << replay.plan.tick_shift()
+    sum_hits(ours.filter(|(interval, _)| is_in(interval.start))) << replay.plan.tick_shift()
 }
 
 impl Carry {
     /// The carried debt as of now, plus the hits of the intervals whose start `is_in` accepts.
-    fn tat(&self, replay: &Replay<'_>, history: &[Entry], is_in: impl Fn(u64) -> bool) -> i64 {
-        let now = replay.plan.ticks(replay.now_ns).cast_signed();
-        self.full_at.wrapping_sub(now) + charged(replay, history, is_in)
+    fn tat(
+        &self,
+        replay: &Replay<'_>,
+        history: &[Entry],
+        is_in: impl Fn(ClusterTime) -> bool,
+    ) -> i64 {
+        let now_ticks = replay.plan.ticks(replay.now).cast_signed();
+        self.full_at.wrapping_sub(now_ticks) + charged(replay, history, is_in)
     }
 }
 
@@ -92,15 +97,14 @@ impl Carried {
     /// history still has all the narrow intervals.
     pub(super) fn debt_ticks(
         &self,
-        counter: (RuleIdx, Key),
+        rule: RuleIdx,
+        key: Key,
         replay: &Replay<'_>,
         history: &[Entry],
     ) -> u64 {
-        match self.all.get(&counter) {
-            Some(carry) if replay.now_ns >= carry.whole_until_ns => {
-                let tat = carry.tat(replay, history, |start_ns| {
-                    start_ns >= carry.interval.start_ns
-                });
+        match self.all.get(&(rule, key)) {
+            Some(carry) if replay.now >= carry.complete_until => {
+                let tat = carry.tat(replay, history, |start| start >= carry.interval.start);
                 tat.max(0).unsigned_abs()
             }
             _ => 0,
@@ -112,24 +116,23 @@ impl Carried {
     /// history's debt depends on.
     pub(super) fn update(
         &mut self,
-        counter: (RuleIdx, Key),
+        rule: RuleIdx,
+        key: Key,
         replay: &Replay<'_>,
         history: &[Entry],
         tat: i64,
         anchor: Option<Interval>,
     ) -> Missing {
         let mut missing = Missing::default();
-        let known = self.all.get(&counter).copied();
+        let known = self.all.get(&(rule, key)).copied();
         // The wide interval is complete, so a checkpoint takes over.
-        if let Some(carry) = known.filter(|carry| replay.now_ns >= settled_ns(carry.interval)) {
-            self.all.remove(&counter);
-            let tat = carry.tat(replay, history, |start_ns| {
-                start_ns == carry.interval.start_ns
-            });
+        if let Some(carry) = known.filter(|carry| replay.now >= settled_at(carry.interval)) {
+            self.all.remove(&(rule, key));
+            let tat = carry.tat(replay, history, |start| start == carry.interval.start);
             missing.checkpoint = Some((carry.interval, tat));
             // Look again at once. Members that still write narrow intervals make a new carry
             // necessary.
-            missing.wake_ns = Some(replay.now_ns + 1);
+            missing.wake_at = Some(replay.now + 1);
             return missing;
         }
         // A new carry considers only the narrow intervals from the anchor on, since the debt of
@@ -140,49 +143,49 @@ impl Carried {
         //
         // The anchor says nothing about a debt that is carried already. In that case, or without an
         // anchor, no narrow interval is ruled out.
-        let since_ns = match (known, anchor) {
-            (None, Some(anchor)) => anchor.start_ns,
-            _ => 0,
+        let since = match (known, anchor) {
+            (None, Some(anchor)) => anchor.start,
+            _ => ClusterTime::ZERO,
         };
         let narrow = history.iter().filter(|(interval, _)| {
-            interval.width_ns < replay.series.width_ns && interval.after_ns(1) > since_ns
+            interval.width_ns < replay.series.width_ns && interval.after(1) > since
         });
         // The time at which the first of those intervals expires. Without any, nothing can be lost.
-        let Some(expiry_ns) = narrow
-            .map(|(interval, _)| interval.after_ns(Interval::LIVE))
+        let Some(expiry) = narrow
+            .map(|(interval, _)| interval.after(Interval::LIVE))
             .min()
         else {
             return missing;
         };
-        if known.is_none() && tat <= replay.ticks(expiry_ns).max(0) {
+        if known.is_none() && tat <= replay.ticks(expiry).max(0) {
             // The debt is paid before the intervals expire.
             return missing;
         }
         // A carry is recomputed at each replay, but stays with the wide interval in which it began.
-        let interval = known.map_or(replay.series.at(replay.now_ns), |carry| carry.interval);
-        let now = replay.plan.ticks(replay.now_ns).cast_signed();
+        let interval = known.map_or(replay.series.at(replay.now), |carry| carry.interval);
+        let now_ticks = replay.plan.ticks(replay.now).cast_signed();
         // The wide interval's hits are taken out here, because `Carry::tat` adds their latest sum.
         let carry = Carry {
             interval,
-            full_at: now.wrapping_add(
-                tat - charged(replay, history, |start_ns| start_ns >= interval.start_ns),
-            ),
-            whole_until_ns: expiry_ns.min(known.map_or(u64::MAX, |carry| carry.whole_until_ns)),
+            full_at: now_ticks
+                .wrapping_add(tat - charged(replay, history, |start| start >= interval.start)),
+            complete_until: expiry
+                .min(known.map_or(ClusterTime::MAX, |carry| carry.complete_until)),
         };
         if known.is_none() {
             // The carry is only in this member's memory. A checkpoint now also preserves the debt
             // for members of earlier releases, over a restart, and in case the map is full.
             missing.checkpoint = Some((interval, tat));
-            missing.wake_ns = Some(settled_ns(interval));
+            missing.wake_at = Some(settled_at(interval));
         }
         if known.is_some() || self.all.len() < self.max {
-            self.all.insert(counter, carry);
+            self.all.insert((rule, key), carry);
         }
         missing
     }
 
-    pub(super) fn remove(&mut self, counter: (RuleIdx, Key)) {
-        self.all.remove(&counter);
+    pub(super) fn remove(&mut self, rule: RuleIdx, key: Key) {
+        self.all.remove(&(rule, key));
     }
 
     /// Follows a reload, and keeps the debts of the rules that `stay`, by their new index.
@@ -192,11 +195,13 @@ impl Carried {
     }
 
     /// Drops the debts whose interval has expired, since their key was not replayed in time.
-    pub(super) fn expire(&mut self, now_ns: u64) {
-        if now_ns.abs_diff(self.expired_ns) >= EXPIRE_EVERY_NS {
-            self.expired_ns = now_ns;
+    pub(super) fn expire(&mut self, now: ClusterTime) {
+        // The clock can step in either direction.
+        let apart_ns = now.max(self.expired_at) - now.min(self.expired_at);
+        if apart_ns >= EXPIRE_EVERY_NS {
+            self.expired_at = now;
             self.all
-                .retain(|_, carry| now_ns < carry.interval.after_ns(Interval::LIVE));
+                .retain(|_, carry| now < carry.interval.after(Interval::LIVE));
         }
     }
 }

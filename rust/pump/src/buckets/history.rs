@@ -3,13 +3,13 @@
 
 use gabion_node::{Interval, Node, Record};
 use gabion_rule::own_limits::buckets::{SEED_HITS, seeded_by};
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, RuleIdx};
 use gabion_table::DirtyRow;
 
-use super::{Bucket, Buckets, Member};
+use super::{Bucket, Buckets, Member, length_ns};
 use crate::counters::Counters;
 use crate::rates::is_marker;
-use crate::replay::{Refill, Replay, Replayed, cancel, date_ns, order, sum_hits};
+use crate::replay::{Refill, Replay, Replayed, cancel, date, order, sum_hits};
 
 /// After this many intervals, which is at least a second, an interval's hits are assumed to have
 /// replicated.
@@ -77,34 +77,34 @@ impl Buckets {
         if self.postpone(m, rule, key) {
             return;
         }
-        let now_ns = m.now.cluster_ns;
+        let now = m.now.cluster;
         let Debt {
             ticks: debt,
             mut replayed,
             refill,
             outdated_ticks,
         } = self.debt(m, &bucket, rule, key);
-        let replay = bucket.replay(&refill, now_ns);
+        let replay = bucket.replay(&refill, now);
         let has_refunds = !self.refunds.is_empty();
         let own_row = own_row && !has_refunds;
-        let announced = |key, at_ns| self.announced(m, rule, key, at_ns);
+        let announced = |key, at| self.announced(m, rule, key, at);
         let tolerance = bucket.tolerance_ticks();
         // A row that owes more than the outdated replay did not get its debt from that.
         let is_outdated = outdated_ticks.is_some_and(|ticks| {
-            let level = m.table.merge_level(rule, key, 0, now_ns);
+            let level = m.table.merge_level(rule, key, 0, now);
             ticks > debt && level.is_some_and(|level| level.debt_ticks <= ticks + tolerance)
         });
         if has_refunds && may_lower || is_outdated {
-            m.table.lower_level(rule, key, debt, &announced, now_ns);
+            m.table.lower_level(rule, key, debt, &announced, now);
         }
-        let level = m.table.merge_net_level(rule, key, debt, &announced, now_ns);
+        let level = m.table.merge_net_level(rule, key, debt, &announced, now);
         if debt > 0 {
             self.raised.insert(key);
         }
         self.carry_debt(m, rule, key, &replay, debt, replayed.anchor);
         // The row owes more than its history shows.
         if let Some(level) = level.filter(|level| own_row && level.debt_ticks > debt + tolerance) {
-            let interval = series.at(level.through_ns);
+            let interval = series.at(level.through);
             let tat = level.debt_ticks as i64;
             let checkpoint = replay.checkpoint(interval, tat);
             m.node.record(rule, key, interval, checkpoint, m.now);
@@ -116,15 +116,15 @@ impl Buckets {
             }
         }
         let debt = level.map_or(debt, |level| level.debt_ticks);
-        let lasts_long = own_row && debt > plan.ticks(series.after_ns(RENEW_INTERVALS));
+        let lasts_long = own_row && debt > plan.ticks_in(length_ns(series, RENEW_INTERVALS));
         if lasts_long && let Some(long) = long {
-            let interval = long.at(now_ns);
+            let interval = long.at(now);
             let checkpoint = replay.coarse_checkpoint(interval, debt);
             m.node.record(rule, key, interval, checkpoint, m.now);
         }
         let used = debt.div_ceil(1 << plan.tick_shift());
         self.saw_half_used |= used >= u64::from(plan.burst() / 2);
-        m.node.reconsider(rule, key, series.at(now_ns), used);
+        m.node.reconsider(rule, key, series.at(now), used);
         self.keep_debt(m, rule, key, &replay, replayed);
     }
 
@@ -136,19 +136,19 @@ impl Buckets {
         rule: RuleIdx,
         key: Key,
     ) -> Debt {
-        let now_ns = m.now.cluster_ns;
-        self.gather(m.node, rule, key, bucket.series.at(now_ns), now_ns);
+        let now = m.now.cluster;
+        self.gather(m.node, rule, key, bucket.series.at(now), now);
         let history = &self.history;
         let (timeline, outdated) = self.rates.timelines(m, rule, bucket.widest(), history);
         let outdated_ticks = outdated.map(|timeline| {
-            let refill = timeline.refill(history, bucket.series, now_ns);
-            let replay = bucket.replay(&refill, now_ns);
+            let refill = timeline.refill(history, bucket.series, now);
+            let replay = bucket.replay(&refill, now);
             replay.run(history.iter()).debt_ticks()
         });
-        let refill = timeline.refill(history, bucket.series, now_ns);
-        let replay = bucket.replay(&refill, now_ns);
+        let refill = timeline.refill(history, bucket.series, now);
+        let replay = bucket.replay(&refill, now);
         let replayed = replay.run(history.iter());
-        let carried = self.carried.debt_ticks((rule, key), &replay, history);
+        let carried = self.carried.debt_ticks(rule, key, &replay, history);
         // Reading the timeline can reveal a late change of rate. All rows are then replayed again.
         self.needs_rescan |= self.rates.take_change();
         Debt {
@@ -162,13 +162,20 @@ impl Buckets {
     /// Collects a key's history in order, and subtracts its refunds. A member whose clock is ahead
     /// can send records for a future interval. Those are left out, and a timer replays the key
     /// later.
-    fn gather(&mut self, node: &Node, rule: RuleIdx, key: Key, current: Interval, now_ns: u64) {
+    fn gather(
+        &mut self,
+        node: &Node,
+        rule: RuleIdx,
+        key: Key,
+        current: Interval,
+        now: ClusterTime,
+    ) {
         self.history.clear();
         let mut early = false;
         node.each_record(rule, key, &mut |interval, record| {
             let due = match record {
-                Record::Hits { first_ns, .. } => first_ns < current.after_ns(1),
-                Record::Checkpoint(_) => interval.start_ns <= now_ns,
+                Record::Hits { first_at, .. } => first_at < current.after(1),
+                Record::Checkpoint(_) => interval.start <= now,
             };
             if due {
                 self.history.push((interval, record));
@@ -178,7 +185,7 @@ impl Buckets {
         });
         self.history.sort_unstable_by_key(order);
         if early {
-            self.wake(current.after_ns(1), rule, key);
+            self.wake(current.after(1), rule, key);
         }
         self.refunds.clear();
         if self.has_refunds(rule) && !self.history.is_empty() {
@@ -214,13 +221,13 @@ impl Buckets {
         let tat = debt.cast_signed();
         let missing = self
             .carried
-            .update((rule, key), replay, &self.history, tat, anchor);
+            .update(rule, key, replay, &self.history, tat, anchor);
         if let Some((interval, tat)) = missing.checkpoint {
             let checkpoint = replay.gross_checkpoint(interval, tat, &self.refunds);
             m.node.record(rule, key, interval, checkpoint, m.now);
         }
-        if let Some(at_ns) = missing.wake_ns {
-            self.wake(at_ns, rule, key);
+        if let Some(at) = missing.wake_at {
+            self.wake(at, rule, key);
         }
     }
 
@@ -247,23 +254,23 @@ impl Buckets {
         if is_carried || !outlives(replay, replayed, anchor) {
             return;
         }
-        if replay.now_ns >= anchor.after_ns(RENEW_INTERVALS) {
+        if replay.now >= anchor.after(RENEW_INTERVALS) {
             // A starting member waits for the whole history, unless the debt would be lost.
-            let is_last_call = replay.now_ns >= anchor.after_ns(OUTLIVE_INTERVALS);
+            let is_last_call = replay.now >= anchor.after(OUTLIVE_INTERVALS);
             if self.catch_up.holds_keys(m.node) && !is_last_call {
-                return self.wake(anchor.at(replay.now_ns).after_ns(1), rule, key);
+                return self.wake(anchor.at(replay.now).after(1), rule, key);
             }
             anchor = replay
                 .series
-                .at(replay.now_ns - replay.series.after_ns(SETTLED_INTERVALS));
+                .at(replay.now - length_ns(replay.series, SETTLED_INTERVALS));
             let settled = self.history.iter();
-            let settled = settled.take_while(|entry| order(entry) < anchor.after_ns(1));
+            let settled = settled.take_while(|entry| order(entry) < anchor.after(1));
             let checkpoint =
                 replay.gross_checkpoint(anchor, replay.run(settled).tat, &self.refunds);
             m.node.record(rule, key, anchor, checkpoint, m.now);
         }
         if outlives(replay, replayed, anchor) {
-            self.wake(anchor.after_ns(RENEW_INTERVALS), rule, key);
+            self.wake(anchor.after(RENEW_INTERVALS), rule, key);
         }
     }
 
@@ -300,11 +307,11 @@ impl Buckets {
         before: u64,
         hits: u64,
     ) {
-        let now_ns = m.now.cluster_ns;
+        let now = m.now.cluster;
         let Some(&bucket) = self.rules.get(&rule) else {
             return;
         };
-        let Some(level) = m.table.merge_level(rule, key, 0, now_ns) else {
+        let Some(level) = m.table.merge_level(rule, key, 0, now) else {
             return;
         };
         let charged = before.saturating_add(hits << bucket.plan.tick_shift());
@@ -314,9 +321,9 @@ impl Buckets {
         // because the difference is lost: the next hit starts from the history again.
         let least_ticks = (1 << bucket.plan.tick_shift()) / 8;
         if owed > shown.ticks + least_ticks {
-            // `through_ns` is in the latest interval whose hits the row's debt can include.
-            let interval = bucket.series.at(level.through_ns);
-            let replay = bucket.replay(&shown.refill, now_ns);
+            // `through` is in the latest interval whose hits the row's debt can include.
+            let interval = bucket.series.at(level.through);
+            let replay = bucket.replay(&shown.refill, now);
             let checkpoint = replay.gross_checkpoint(interval, owed.cast_signed(), &self.refunds);
             m.node.record(rule, key, interval, checkpoint, m.now);
         }
@@ -343,26 +350,25 @@ impl Buckets {
             .intervals()
             .filter(|(_, hits)| *hits == SEED_HITS)
             .max();
-        let (Some((seeded_ns, _)), Some(&bucket)) = (seeded, self.rules.get(&rule)) else {
+        let (Some((seeded_at, _)), Some(&bucket)) = (seeded, self.rules.get(&rule)) else {
             return false;
         };
-        let now_ns = m.now.cluster_ns;
-        let level = m.table.merge_level(rule, seed.key, 0, now_ns);
+        let now = m.now.cluster;
+        let level = m.table.merge_level(rule, seed.key, 0, now);
         m.table.clear_key(rule, seed.key);
         let ticks = level.map_or(0, |level| level.debt_ticks);
         if ticks == 0 {
             return true;
         }
-        let interval = bucket.series.at(seeded_ns);
+        let interval = bucket.series.at(seeded_at);
         let refill = self.debt(m, &bucket, rule, key).refill;
         // The key may have had this plan earlier in the interval. The seed includes those hits, and
         // a replay adds them after the checkpoint, so they are subtracted here.
         let history = self.history.iter();
-        let earlier =
-            history.filter(|entry| (interval.start_ns..seeded_ns).contains(&date_ns(entry)));
+        let earlier = history.filter(|entry| (interval.start..seeded_at).contains(&date(entry)));
         let tat = ticks.cast_signed() - (sum_hits(earlier) << bucket.plan.tick_shift());
-        let before = interval.at(interval.start_ns.saturating_sub(1));
-        let replay = bucket.replay(&refill, now_ns);
+        let before = interval.at(interval.start.saturating_sub(1));
+        let replay = bucket.replay(&refill, now);
         let checkpoint = replay.gross_checkpoint(before, tat, &self.refunds);
         m.node.record(rule, key, before, checkpoint, m.now);
         self.replay(m, rule, key, false);
@@ -372,5 +378,5 @@ impl Buckets {
 
 /// Whether a debt lasts until `interval` is about to expire.
 fn outlives(replay: &Replay<'_>, replayed: Replayed, interval: Interval) -> bool {
-    replayed.tat > replay.ticks(interval.after_ns(OUTLIVE_INTERVALS)).max(0)
+    replayed.tat > replay.ticks(interval.after(OUTLIVE_INTERVALS)).max(0)
 }

@@ -10,7 +10,7 @@
 use gabion_rule::Key;
 use gabion_table::DirtyRow;
 
-use super::{Buckets, Member};
+use super::{Buckets, Member, length_ns};
 use crate::counters::Counters;
 
 /// The size of [`Raised`], which has 8,192 bits.
@@ -63,20 +63,23 @@ impl Buckets {
         }
         let bucket = self.rules.get(&rule)?;
         let plan = &bucket.plan;
-        let now_ns = m.now.cluster_ns;
+        let now = m.now.cluster;
         // The row's latest interval: the time of its first local hit, and the number of hits.
-        let (first_ns, hits) = row.intervals().max()?;
-        let refilled = plan.ticks(now_ns.checked_sub(first_ns)?);
+        let (first_at, hits) = row.intervals().max()?;
+        if first_at > now {
+            return None;
+        }
+        let refilled = plan.ticks_in(now - first_at);
         // What the hits of the latest interval would owe on their own.
         let own = (u64::from(hits) << plan.tick_shift()).saturating_sub(refilled);
         // Merging a debt of 0 changes nothing, and returns the row's debt.
-        let debt = m.table.merge_level(rule, key, 0, now_ns)?.debt_ticks;
+        let debt = m.table.merge_level(rule, key, 0, now)?.debt_ticks;
         let used = debt.div_ceil(1 << plan.tick_shift());
         let is_explained = debt.abs_diff(own) <= bucket.tolerance_ticks();
         // So small a debt is paid long before its interval expires, and needs no checkpoint to
         // last.
-        let is_small =
-            debt <= plan.ticks(bucket.series.after_ns(4)) && used < u64::from(plan.burst() / 2);
+        let is_small = debt <= plan.ticks_in(length_ns(bucket.series, 4))
+            && used < u64::from(plan.burst() / 2);
         (is_explained && is_small).then_some(used)
     }
 
@@ -91,7 +94,7 @@ impl Buckets {
         // The row was visited before under this key, so it has not started from zero again.
         self.absorb(m, row, false);
         if used > 0 {
-            let interval = self.rules[&row.rule].series.at(m.now.cluster_ns);
+            let interval = self.rules[&row.rule].series.at(m.now.cluster);
             m.node.reconsider(row.rule, row.key, interval, used);
         }
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use gabion_admit::Verdict;
 use gabion_admit::period::Priority;
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, RuleIdx};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::{Announced, DirtyRow, Forget, Level, Loss, Mem, Publish, Renewal, Table};
 
@@ -126,7 +126,7 @@ impl<M: Mem> Counters for Joined<M> {
             .map_or((rule, 0), |(table, r)| (rule - r, table.line_count()))
     }
 
-    fn drain_dirty(&self, budget: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) -> usize {
+    fn drain_dirty(&self, budget: usize, now: ClusterTime, f: &mut dyn FnMut(DirtyRow)) -> usize {
         let share = (budget / self.parts.len().max(1)).max(1);
         let mut left = budget;
         // Each table gets an equal share first. If one used all of its share, a second pass hands
@@ -137,7 +137,7 @@ impl<M: Mem> Counters for Joined<M> {
                 let most = most.min(left);
                 let taken = part
                     .table
-                    .drain_dirty(most, now_ns, &mut |row| self.pass(part, row, f));
+                    .drain_dirty(most, now, &mut |row| self.pass(part, row, f));
                 left = left.saturating_sub(taken);
                 has_more |= taken == most;
             }
@@ -148,7 +148,7 @@ impl<M: Mem> Counters for Joined<M> {
         budget - left
     }
 
-    fn scrub(&self, cursor: &mut u64, rows: usize, now_ns: u64, f: &mut dyn FnMut(DirtyRow)) {
+    fn scrub(&self, cursor: &mut u64, rows: usize, now: ClusterTime, f: &mut dyn FnMut(DirtyRow)) {
         let total: u64 = self.parts.iter().map(|part| part.rows).sum();
         if total == 0 {
             return;
@@ -161,9 +161,8 @@ impl<M: Mem> Counters for Joined<M> {
             };
             let count = left.min(part.rows - within);
             let rows = usize::try_from(count).unwrap_or(usize::MAX);
-            part.table.scrub(&mut within, rows, now_ns, &mut |row| {
-                self.pass(part, row, f)
-            });
+            part.table
+                .scrub(&mut within, rows, now, &mut |row| self.pass(part, row, f));
             *cursor = (*cursor + count) % total;
             left -= count;
         }
@@ -175,12 +174,12 @@ impl<M: Mem> Counters for Joined<M> {
         &self,
         lines: Range<usize>,
         by_ns: u64,
-        now_ns: u64,
+        now: ClusterTime,
         f: &mut dyn FnMut(RuleIdx, Key),
     ) {
         for part in &self.parts {
             part.table
-                .rewind(lines.clone(), by_ns, now_ns, &mut |rule, key| {
+                .rewind(lines.clone(), by_ns, now, &mut |rule, key| {
                     f(part.first + rule, key);
                 });
         }
@@ -236,9 +235,9 @@ impl<M: Mem> Counters for Joined<M> {
         }
     }
 
-    fn mark_started(&self, now_ns: u64) {
+    fn mark_started(&self, now: ClusterTime) {
         for part in &self.parts {
-            part.table.mark_started(now_ns);
+            part.table.mark_started(now);
         }
     }
 
@@ -248,9 +247,9 @@ impl<M: Mem> Counters for Joined<M> {
         }
     }
 
-    fn forget_before(&self, now_ns: u64) {
+    fn forget_before(&self, now: ClusterTime) {
         for part in &self.parts {
-            part.table.forget_before(now_ns);
+            part.table.forget_before(now);
         }
     }
 }

@@ -12,6 +12,7 @@
 use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
 
+use gabion_rule::Monotonic;
 use gabion_rule::in_flight::{Report, Transfer};
 use gabion_wire::{Answer, Parcel, Release};
 
@@ -33,11 +34,11 @@ struct Offer {
     share: Transfer,
 }
 
-/// One member's hand-over. Times are monotonic.
+/// One member's hand-over.
 #[derive(Debug)]
 pub(super) struct Handover {
     /// When whatever is left is given up.
-    pub(super) until_ns: u64,
+    pub(super) until: Monotonic,
     /// The leases that have no heir yet; `None` while this member still takes releases.
     waiting: Option<Vec<Transfer>>,
     /// The leases whose rules the heirs all lack. They are stranded together, once none is waiting.
@@ -46,18 +47,18 @@ pub(super) struct Handover {
     offers: BTreeMap<u64, Offer>,
     pub(super) heirs: Heirs,
     /// When offers and probes are next repeated.
-    retry_ns: u64,
+    retry_at: Monotonic,
 }
 
 impl Handover {
-    pub(super) fn new(until_ns: u64) -> Self {
+    pub(super) fn new(until: Monotonic) -> Self {
         Handover {
-            until_ns,
+            until,
             waiting: None,
             unwanted: Vec::new(),
             offers: BTreeMap::new(),
             heirs: Heirs::default(),
-            retry_ns: 0,
+            retry_at: Monotonic::ZERO,
         }
     }
 
@@ -70,8 +71,8 @@ impl Handover {
         self.waiting.as_ref().is_some_and(Vec::is_empty) && self.offers.is_empty()
     }
 
-    pub(super) fn deadline_ns(&self) -> Option<u64> {
-        (!self.is_done()).then_some(self.retry_ns)
+    pub(super) fn deadline(&self) -> Option<Monotonic> {
+        (!self.is_done()).then_some(self.retry_at)
     }
 
     /// Packs the leases, repeats what is unanswered, and makes new offers. `expects_peer` means
@@ -80,17 +81,17 @@ impl Handover {
         if self.is_done() {
             return;
         }
-        let is_due = round.now_ns >= self.retry_ns;
+        let is_due = round.now >= self.retry_at;
         if is_due {
-            self.retry_ns = round.now_ns + RETRY_NS;
+            self.retry_at = round.now + RETRY_NS;
         }
         if !self.is_packed() {
             let transfers = round.lessor.pack();
-            self.heirs.search(&transfers, round.now_ns);
+            self.heirs.search(&transfers, round.now);
             self.waiting = Some(transfers);
         }
         // Time is up. An heir may or may not hold a lease whose offer it has not answered.
-        if round.now_ns >= self.until_ns {
+        if round.now >= self.until {
             let offers = std::mem::take(&mut self.offers).into_values();
             let uncertain = Vec::from_iter(offers.map(|offer| offer.transfer));
             round.lessor.unpack(&uncertain, Fate::Uncertain);
@@ -228,23 +229,23 @@ pub(super) struct Heirs {
     names: BTreeSet<u64>,
     /// Until when only the peers with the most of those rules are chosen, even if they have yet to
     /// answer a probe.
-    choosy_until_ns: u64,
+    choosy_until: Monotonic,
     /// The peers that have refused a lease, or have left.
     unwilling: BTreeSet<u64>,
     /// When each peer last answered.
-    answered_ns: BTreeMap<u64, u64>,
+    answered_at: BTreeMap<u64, Monotonic>,
 }
 
 impl Heirs {
     /// Starts the search for these leases.
-    fn search(&mut self, transfers: &[Transfer], now_ns: u64) {
+    fn search(&mut self, transfers: &[Transfer], now: Monotonic) {
         let parts = transfers.iter().flat_map(|transfer| &transfer.parts);
         self.names = parts.map(|part| part.name).collect();
-        self.choosy_until_ns = now_ns + PREFERRED_NS;
+        self.choosy_until = now + PREFERRED_NS;
     }
 
-    pub(super) fn on_answer(&mut self, from: u64, now_ns: u64) {
-        self.answered_ns.insert(from, now_ns);
+    pub(super) fn on_answer(&mut self, from: u64, now: Monotonic) {
+        self.answered_at.insert(from, now);
     }
 
     fn exclude(&mut self, member: u64) {
@@ -276,12 +277,12 @@ impl Heirs {
     fn choose(&self, candidates: &[u64], round: &Round<'_>) -> Vec<Heir> {
         let mut heirs = Vec::from_iter(candidates.iter().map(|member| self.heir(*member, round)));
         // At first only the best candidates count, even if worse ones have answered sooner.
-        if round.now_ns < self.choosy_until_ns {
+        if round.now < self.choosy_until {
             keep_best(&mut heirs);
         }
         heirs.retain(|heir| {
-            let answered_ns = self.answered_ns.get(&heir.member);
-            answered_ns.is_some_and(|at_ns| round.now_ns < at_ns + ALIVE_NS)
+            let answered_at = self.answered_at.get(&heir.member);
+            answered_at.is_some_and(|at| round.now < *at + ALIVE_NS)
         });
         keep_best(&mut heirs);
         heirs

@@ -12,6 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use gabion_rule::Monotonic;
 use gabion_wire::{Answer, LeaseRole, Parcel, Release};
 
 use super::{MS, Round};
@@ -35,9 +36,9 @@ struct Pending {
     /// The id under which a caller waits for the result, if one does.
     ticket: Option<u64>,
     /// `None` before the first attempt.
-    started_ns: Option<u64>,
-    /// When it is next sent; 0 is at once.
-    due_ns: u64,
+    started_at: Option<Monotonic>,
+    /// When it is next sent; `ZERO` is at once.
+    due: Monotonic,
     /// Whether its issuer has said that it hands its leases over.
     has_moved: bool,
     /// The peers that have yet to answer "unknown". It is set only if the issuer is gone or is
@@ -49,17 +50,17 @@ struct Pending {
     entrusted: usize,
 }
 
-/// The undelivered releases. Times are monotonic.
+/// The undelivered releases.
 #[derive(Debug, Default)]
 pub(crate) struct Releases {
     /// By lease.
     pending: BTreeMap<u64, Pending>,
     /// (time, lease), soonest first.
-    due: BTreeSet<(u64, u64)>,
+    due: BTreeSet<(Monotonic, u64)>,
     /// How many pending releases are missed.
     missed: usize,
     /// When this member stops.
-    last_ns: Option<u64>,
+    stops_at: Option<Monotonic>,
     /// For each caller's ticket, whether the lease was known.
     pub(crate) results: Vec<(u64, bool)>,
     /// The releases for which there was no room, or whose lease already has a different release
@@ -90,15 +91,15 @@ impl Releases {
         let pending = Pending {
             release,
             ticket,
-            started_ns: None,
-            due_ns: 0,
+            started_at: None,
+            due: Monotonic::ZERO,
             has_moved: false,
             unsure: None,
             is_missed: false,
             entrusted: 0,
         };
         self.pending.insert(lease, pending);
-        self.due.insert((0, lease))
+        self.due.insert((Monotonic::ZERO, lease))
     }
 
     /// Ends the releases that are over, and returns the next one to send.
@@ -106,17 +107,17 @@ impl Releases {
         for release in self.refused.drain(..) {
             round.lessor.miss(&release.report);
         }
-        let now_ns = round.now_ns;
+        let now = round.now;
         loop {
-            let &(due_ns, lease) = self.due.first()?;
-            if due_ns > now_ns {
+            let &(due, lease) = self.due.first()?;
+            if due > now {
                 return None;
             }
             let pending = self.pending.get_mut(&lease)?;
-            let is_first = pending.started_ns.is_none();
-            let age_ns = now_ns - *pending.started_ns.get_or_insert(now_ns);
+            let is_first = pending.started_at.is_none();
+            let age_ns = now - *pending.started_at.get_or_insert(now);
             // Even a member that is out of time tries each release once.
-            let is_cut_short = !is_first && self.last_ns.is_some_and(|ns| now_ns >= ns);
+            let is_cut_short = !is_first && self.stops_at.is_some_and(|at| now >= at);
             if age_ns >= PATIENCE_NS || is_cut_short {
                 if is_cut_short {
                     self.cut_short.push(pending.release.clone());
@@ -130,23 +131,23 @@ impl Releases {
                 RETRY_MIN_NS
             };
             // A member that is stopping has no time to back off.
-            let most_ns = if self.last_ns.is_some() {
+            let most_ns = if self.stops_at.is_some() {
                 least_ns
             } else {
                 RETRY_MAX_NS
             };
             let release = pending.release.clone();
-            self.postpone(lease, now_ns + (age_ns / 4).clamp(least_ns, most_ns));
+            self.postpone(lease, now + (age_ns / 4).clamp(least_ns, most_ns));
             return Some(release);
         }
     }
 
-    /// Sets when a release is next sent; 0 is at once.
-    fn postpone(&mut self, lease: u64, due_ns: u64) {
+    /// Sets when a release is next sent; `ZERO` is at once.
+    fn postpone(&mut self, lease: u64, due: Monotonic) {
         if let Some(pending) = self.pending.get_mut(&lease) {
-            self.due.remove(&(pending.due_ns, lease));
-            self.due.insert((due_ns, lease));
-            pending.due_ns = due_ns;
+            self.due.remove(&(pending.due, lease));
+            self.due.insert((due, lease));
+            pending.due = due;
         }
     }
 
@@ -229,7 +230,7 @@ impl Releases {
             // The lease is moving, so all peers are asked at once.
             Answer::Leaving if is_issuer && !pending.has_moved => {
                 pending.has_moved = true;
-                self.postpone(lease, 0);
+                self.postpone(lease, Monotonic::ZERO);
             }
             // After any other `Leaving` the release is simply repeated. `Accepted` and `Refused`
             // answer offers of leases, and not releases.
@@ -270,7 +271,7 @@ impl Releases {
     /// Removes a release, and gives any waiting caller its result.
     pub(super) fn close(&mut self, lease: u64, was_known: bool) {
         if let Some(pending) = self.pending.remove(&lease) {
-            self.due.remove(&(pending.due_ns, lease));
+            self.due.remove(&(pending.due, lease));
             self.missed -= usize::from(pending.is_missed);
             if let Some(ticket) = pending.ticket {
                 self.results.push((ticket, was_known));
@@ -278,11 +279,11 @@ impl Releases {
         }
     }
 
-    /// Sends everything at once, and gives up at `last_ns`.
-    pub(super) fn hurry(&mut self, last_ns: u64) {
-        self.last_ns = Some(last_ns);
+    /// Sends everything at once, and gives up at `stops_at`.
+    pub(super) fn hurry(&mut self, stops_at: Monotonic) {
+        self.stops_at = Some(stops_at);
         for lease in Vec::from_iter(self.pending.keys().copied()) {
-            self.postpone(lease, 0);
+            self.postpone(lease, Monotonic::ZERO);
         }
     }
 
@@ -300,10 +301,10 @@ impl Releases {
         self.pending.len() == self.missed
     }
 
-    pub(super) fn deadline_ns(&self) -> Option<u64> {
+    pub(super) fn deadline(&self) -> Option<Monotonic> {
         if !self.refused.is_empty() {
-            return Some(0);
+            return Some(Monotonic::ZERO);
         }
-        self.due.first().map(|(due_ns, _)| *due_ns)
+        self.due.first().map(|(due, _)| *due)
     }
 }

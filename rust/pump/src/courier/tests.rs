@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use gabion_node::{Config, Input, LimiterSpec, Now, Tunables};
-use gabion_rule::Key;
 use gabion_rule::in_flight::Part;
+use gabion_rule::{ClusterTime, Key};
 
 use super::*;
 
@@ -56,7 +56,7 @@ struct Member {
 
 struct Cluster {
     members: Vec<Member>,
-    now_ns: u64,
+    mono: Monotonic,
     random: u64,
 }
 
@@ -85,7 +85,7 @@ fn node(id: u64, names: &[u64]) -> Node {
         limiters: names.iter().map(limiter).collect(),
         tunables: Tunables::default(),
     };
-    let mut node = Node::new(config, 0);
+    let mut node = Node::new(config, Monotonic::ZERO);
     node.reset_channels(true);
     node
 }
@@ -117,7 +117,7 @@ impl Cluster {
         };
         let mut cluster = Cluster {
             members: (1..).zip(rules).map(member).collect(),
-            now_ns: 0,
+            mono: Monotonic::ZERO,
             random: 0,
         };
         let now = cluster.now();
@@ -131,14 +131,14 @@ impl Cluster {
 
     fn now(&self) -> Now {
         Now {
-            mono_ns: self.now_ns,
-            cluster_ns: 1_800_000_000 * SECOND + self.now_ns,
+            mono: self.mono,
+            cluster: ClusterTime::from_nanos(1_800_000_000 * SECOND + self.mono.as_nanos()),
         }
     }
 
     fn run(&mut self, for_ns: u64) {
         for _ in 0..for_ns / MS {
-            self.now_ns += MS;
+            self.mono += MS;
             for at in 0..self.members.len() {
                 if self.members[at].is_alive {
                     self.turn(at);
@@ -151,7 +151,7 @@ impl Cluster {
         let now = self.now();
         let member = &mut self.members[at];
         member.node.handle(Input::Tick, now);
-        (member.courier).turn(&mut member.node, &mut member.book, now.mono_ns);
+        (member.courier).turn(&mut member.node, &mut member.book, now.mono);
         let mut buffer = [0; 1_200];
         let mut draw = || {
             self.random += 1;
@@ -176,9 +176,9 @@ impl Cluster {
         for transfer in leases {
             self.members[0].book.adopt(transfer);
         }
-        self.members[0].courier.leave(self.now_ns + 2 * SECOND);
+        self.members[0].courier.leave(self.mono + 2 * SECOND);
         self.run(2 * SECOND + MS);
-        assert!(self.members[0].courier.is_done(self.now_ns));
+        assert!(self.members[0].courier.is_done(self.mono));
         let mut fates = std::mem::take(&mut self.members[0].book.fates);
         fates.sort_by_key(|(transfer, _)| transfer.lease);
         fates

@@ -19,7 +19,7 @@ use gabion_admit::queue::accrual_ns;
 use gabion_admit::{GcraPlan, Outcome, Verdict};
 use gabion_node::Renumbering;
 use gabion_node::ownership::{Books, Settled};
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, Monotonic, RuleIdx};
 use gabion_table::Publish;
 use gabion_table::in_flight::{SlotTable, Slots as _};
 use gabion_wire::Origin;
@@ -44,14 +44,14 @@ pub(crate) struct Recent {
     /// The reports, by rule and key.
     keys: BTreeMap<(RuleIdx, Key), Reports>,
     /// Each key once, with the time at which to look at it again.
-    queue: VecDeque<(u64, (RuleIdx, Key))>,
+    queue: VecDeque<(Monotonic, (RuleIdx, Key))>,
 }
 
 /// What members have reported on one key.
 #[derive(Debug, Default)]
 struct Reports {
-    /// The monotonic time until which the reports are kept.
-    until_ns: u64,
+    /// Until when the reports are kept.
+    until: Monotonic,
     /// A window's counts by epoch and origin, where they may be ahead of the node's.
     counts: BTreeMap<(u64, Origin), u32>,
     /// Set while a token bucket has grants.
@@ -66,8 +66,8 @@ struct Debt {
     /// When the bucket would be full again without `charges` (GCRA's theoretical arrival time), in
     /// the bucket's ticks.
     tat: u64,
-    /// The tick and the hits of each charge, in order of time.
-    charges: VecDeque<(u64, u32)>,
+    /// In order of time.
+    charges: VecDeque<Charge>,
     /// [`Counters::rebuilds`] at the start. A key reset raises it, and may have voided `tat`.
     rebuilds: u64,
     /// Whether any of the charges is a peer's. If none is, the row needs no raising: it has this
@@ -75,10 +75,17 @@ struct Debt {
     has_remote: bool,
 }
 
+/// Hits that a member has charged to a token bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Charge {
+    tick: u64,
+    hits: u32,
+}
+
 impl Debt {
-    /// Adds a charge, given as (tick, hits), and returns the new theoretical arrival time. Reports
-    /// arrive out of order, so the latest charges are kept sorted and applied again each time.
-    fn add(&mut self, plan: &GcraPlan, charge: (u64, u32)) -> u64 {
+    /// Adds a charge, and returns the new theoretical arrival time. Reports arrive out of order, so
+    /// the latest charges are kept sorted and applied again each time.
+    fn add(&mut self, plan: &GcraPlan, charge: Charge) -> u64 {
         let position = self.charges.partition_point(|earlier| *earlier < charge);
         self.charges.insert(position, charge);
         // The oldest charges beyond the bound are applied to `tat` for good.
@@ -93,9 +100,9 @@ impl Debt {
 }
 
 /// The theoretical arrival time after one more charge.
-fn tat_after(plan: &GcraPlan, tat: u64, (tick, hits): (u64, u32)) -> u64 {
-    tat.max(tick)
-        .saturating_add(u64::from(hits) << plan.tick_shift())
+fn tat_after(plan: &GcraPlan, tat: u64, charge: Charge) -> u64 {
+    tat.max(charge.tick)
+        .saturating_add(u64::from(charge.hits) << plan.tick_shift())
 }
 
 impl Recent {
@@ -113,13 +120,14 @@ impl Recent {
     }
 
     /// The reports of a key, which are now kept for another [`KEPT_NS`].
-    fn touch(&mut self, counter: (RuleIdx, Key), now_ns: u64) -> &mut Reports {
-        let until_ns = now_ns + KEPT_NS;
+    fn touch(&mut self, rule: RuleIdx, key: Key, now: Monotonic) -> &mut Reports {
+        let counter = (rule, key);
+        let until = now + KEPT_NS;
         let reports = self.keys.entry(counter).or_insert_with(|| {
-            self.queue.push_back((until_ns, counter));
+            self.queue.push_back((until, counter));
             Reports::default()
         });
-        reports.until_ns = until_ns;
+        reports.until = until;
         reports
     }
 }
@@ -139,7 +147,8 @@ pub(crate) struct TableBooks<'b, T: ?Sized> {
 impl<T: Counters + ?Sized> TableBooks<'_, T> {
     /// The rule and key of a counter, which peers name by its limiter. `None` if this member lacks
     /// the rule, or does not share it.
-    fn locate(&self, (name, key): Counter) -> Option<(RuleIdx, Key)> {
+    fn locate(&self, counter: Counter) -> Option<(RuleIdx, Key)> {
+        let (name, key) = counter;
         let rule = self.m.node.limiter_named(name)?;
         let plan = self.pump.rules.get(usize::from(rule))?;
         (!plan.is_local()).then_some((rule, key))
@@ -192,8 +201,7 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
             let total = (node.remote_total(rule, key, epoch) + lead + base)
                 .saturating_sub(node.forgiven(rule, key, epoch));
             // The row refuses an epoch that it does not hold, so those reports are of no use.
-            if table.publish_remote_or_claim(rule, key, epoch, total, now.cluster_ns)
-                == Publish::Stale
+            if table.publish_remote_or_claim(rule, key, epoch, total, now.cluster) == Publish::Stale
             {
                 reports.counts.retain(|(other, _), _| *other != epoch);
             }
@@ -227,18 +235,18 @@ impl<T: Counters + ?Sized> TableBooks<'_, T> {
     /// more than [`KEYS_MAX`] keys. A bucket gets a checkpoint as its reports go, so that the debt
     /// which they have added to its row is replicated.
     pub(crate) fn expire(&mut self) {
-        let now_ns = self.m.now.mono_ns;
-        while let Some(&(due_ns, counter @ (rule, key))) = self.recent.queue.front() {
+        let now = self.m.now.mono;
+        while let Some(&(due, counter @ (rule, key))) = self.recent.queue.front() {
             let is_full = self.recent.keys.len() > KEYS_MAX;
-            if due_ns > now_ns && !is_full {
+            if due > now && !is_full {
                 break;
             }
             self.recent.queue.pop_front();
             let reports = &self.recent.keys[&counter];
             // A key that was touched again, or that still has grants, goes to the back of the
             // queue.
-            if !is_full && (reports.until_ns > now_ns || reports.debt.is_some()) {
-                self.recent.queue.push_back((now_ns + KEPT_NS, counter));
+            if !is_full && (reports.until > now || reports.debt.is_some()) {
+                self.recent.queue.push_back((now + KEPT_NS, counter));
             } else {
                 self.recent.keys.remove(&counter);
                 self.checkpoint(rule, key);
@@ -252,11 +260,8 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
     fn peek(&mut self, claim: &Claim) -> Option<Verdict> {
         let (rule, key) = self.locate(claim.counter)?;
         self.refresh(rule, key);
-        let now_ns = self.m.now.cluster_ns;
-        let verdict = self
-            .m
-            .table
-            .peek(rule, key, claim.hits, claim.limit, now_ns)?;
+        let now = self.m.now.cluster;
+        let verdict = self.m.table.peek(rule, key, claim.hits, claim.limit, now)?;
         if verdict.outcome == Outcome::Denied {
             // The checkpoint gives the other members this debt, so that they can deny without
             // asking.
@@ -265,9 +270,9 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
         Some(verdict)
     }
 
-    /// This member's counts of a window in the epoch of `at_ns` and in the next. They are 0 for a
+    /// This member's counts of a window in the epoch of `at` and in the next. They are 0 for a
     /// token bucket, whose report is its charge.
-    fn own_counts(&mut self, counter: Counter, at_ns: u64) -> [u32; 2] {
+    fn own_counts(&mut self, counter: Counter, at: ClusterTime) -> [u32; 2] {
         let Some((rule, key)) = self.locate(counter) else {
             return [0; 2];
         };
@@ -276,7 +281,7 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
         if plan.as_window().is_none() {
             return [0; 2];
         }
-        let epoch = plan.epoch_of(at_ns);
+        let epoch = plan.epoch_of(at);
         // These counts are this member's report. `settle` reads them as consecutive epochs.
         [epoch, epoch + 1].map(|epoch| self.m.node.own_count(rule, key, epoch))
     }
@@ -293,9 +298,9 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
         let Member { table, now, .. } = self.m;
         let debt = if is_granting {
             // Merging a debt of 0 changes nothing, and returns the row's debt.
-            let level = table.merge_level(rule, key, 0, now.cluster_ns);
+            let level = table.merge_level(rule, key, 0, now.cluster);
             Some(Debt {
-                tat: plan.ticks(now.cluster_ns) + level.map_or(0, |level| level.debt_ticks),
+                tat: plan.ticks(now.cluster) + level.map_or(0, |level| level.debt_ticks),
                 charges: VecDeque::new(),
                 rebuilds: table.rebuilds(),
                 has_remote: false,
@@ -303,7 +308,7 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
         } else {
             None
         };
-        self.recent.touch((rule, key), now.mono_ns).debt = debt;
+        self.recent.touch(rule, key, now.mono).debt = debt;
     }
 
     /// Takes a member's report, and raises the key's row by it.
@@ -313,35 +318,40 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
         };
         let Member { table, now, .. } = self.m;
         // The reporter's clock may be ahead, but the hits have happened.
-        let at_ns = settled.at_ns.min(now.cluster_ns);
+        let at = settled.at.min(now.cluster);
         if let Some(plan) = self.bucket(rule) {
-            let debt = &mut self.recent.touch((rule, key), now.mono_ns).debt;
+            let debt = &mut self.recent.touch(rule, key, now.mono).debt;
             // A key reset or a clock step makes the remembered debt meaningless.
             debt.take_if(|debt| debt.rebuilds != table.rebuilds() || self.pump.rewind.is_running());
             if settled.hits == 0 {
                 return;
             }
             if let Some(debt) = debt {
-                let tat = debt.add(&plan, (plan.ticks(at_ns), settled.hits));
+                let charge = Charge {
+                    tick: plan.ticks(at),
+                    hits: settled.hits,
+                };
+                let tat = debt.add(&plan, charge);
                 debt.has_remote |= settled.member != self.m.node.member_id();
                 if !debt.has_remote {
                     return;
                 }
-                let ticks = tat.saturating_sub(plan.ticks(now.cluster_ns));
-                table.merge_level(rule, key, ticks, now.cluster_ns);
+                let ticks = tat.saturating_sub(plan.ticks(now.cluster));
+                table.merge_level(rule, key, ticks, now.cluster);
                 // That debt ignores refunds. A replay takes them off once gossip has brought the
                 // hits, in 1 to 2 s. The time is a whole second, so a busy key gets few timers.
                 if table.has_refunds(rule) {
-                    let due_ns = (now.cluster_ns / GOSSIP_NS + 2) * GOSSIP_NS;
-                    self.pump.buckets.wake(due_ns, rule, key);
+                    let period = now.cluster.as_nanos() / GOSSIP_NS;
+                    let due = ClusterTime::from_nanos((period + 2) * GOSSIP_NS);
+                    self.pump.buckets.wake(due, rule, key);
                 }
             }
         } else if let Some(origin) = self.m.node.origin_of(settled.member) {
             // A window's report is compared with gossip's count of the same origin, so it is
             // ignored if the node knows no origin for that member.
             let plan = self.pump.rules[usize::from(rule)].plan;
-            let counts = &mut self.recent.touch((rule, key), now.mono_ns).counts;
-            for (epoch, count) in (plan.epoch_of(settled.at_ns)..u64::MAX).zip(settled.counts) {
+            let counts = &mut self.recent.touch(rule, key, now.mono).counts;
+            for (epoch, count) in (plan.epoch_of(settled.at)..u64::MAX).zip(settled.counts) {
                 let known = counts.entry((epoch, origin)).or_default();
                 *known = count.max(*known);
             }
@@ -360,12 +370,12 @@ impl<T: Counters + ?Sized> Books for TableBooks<'_, T> {
             return 0;
         };
         let Member { table, now, .. } = self.m;
-        let peek = |hits| table.peek(rule, key, hits, claim.limit, now.cluster_ns);
+        let peek = |hits| table.peek(rule, key, hits, claim.limit, now.cluster);
         let Some(verdict) = peek(claim.hits) else {
             return 0;
         };
         let plan = &self.pump.rules[usize::from(rule)].plan;
-        accrual_ns(plan, &verdict.reading, hits, now.cluster_ns, |hits| {
+        accrual_ns(plan, &verdict.reading, hits, now.cluster, |hits| {
             peek(hits).map_or(0, |verdict| verdict.retry_after_ns)
         })
     }

@@ -38,8 +38,8 @@ impl Pump {
             return Publish::Unchanged;
         }
         let total = total.saturating_sub(m.node.forgiven(rule, key, epoch));
-        let answer = table.publish_remote(rule, key, epoch, total, now.cluster_ns);
-        if answer == Publish::Stale && epoch > plan.epoch_of(now.cluster_ns) {
+        let answer = table.publish_remote(rule, key, epoch, total, now.cluster);
+        if answer == Publish::Stale && epoch > plan.epoch_of(now.cluster) {
             if self.future_totals.keep(rule, epoch, key) {
                 self.stats.early_kept += 1;
             } else {
@@ -57,9 +57,7 @@ impl Pump {
         let mut from = Some(0);
         while let Some(rule) = from.and_then(|from| self.future_totals.next_rule(from)) {
             from = rule.checked_add(1);
-            let epoch_now = self.rules[usize::from(rule)]
-                .plan
-                .epoch_of(m.now.cluster_ns);
+            let epoch_now = self.rules[usize::from(rule)].plan.epoch_of(m.now.cluster);
             while published < self.tunables.effects_per_turn {
                 let Some((epoch, key)) = self.future_totals.take(rule, epoch_now) else {
                     break;
@@ -95,7 +93,7 @@ impl Pump {
                     key: LOSS_MARK,
                     epoch,
                     ..
-                }) => table.note_loss(limiter, Loss::Everywhere, epoch, now.cluster_ns),
+                }) => table.note_loss(limiter, Loss::Everywhere, epoch, now.cluster),
                 Some(Effect::RemoteTotal {
                     limiter,
                     key,
@@ -183,7 +181,7 @@ impl Pump {
     ) {
         let Member { table, now, .. } = *m;
         let plan = self.rules[usize::from(rule)];
-        let live = plan.live(now.cluster_ns);
+        let live = plan.live(now.cluster);
         let totals = live.map(|epoch| net_total(m.node, rule, key, epoch));
         let sum = totals.fold(0u64, u64::saturating_add);
         // There is nothing to write. A window with periods may still have hits in the previous one.
@@ -196,15 +194,15 @@ impl Pump {
         let is_needed = is_needed || self.buckets.has_refunds(rule) || plan.priority.is_quota();
         let small = !is_needed && sum <= plan.limit / self.members(m.node).saturating_mul(2);
         let mut claimed = false;
-        for epoch in plan.kept(now.cluster_ns) {
+        for epoch in plan.kept(now.cluster) {
             let total = net_total(m.node, rule, key, epoch);
             if total == 0 {
                 continue;
             }
             let answer = if small {
-                table.publish_remote_if_room(rule, key, epoch, total, now.cluster_ns)
+                table.publish_remote_if_room(rule, key, epoch, total, now.cluster)
             } else {
-                table.publish_remote_or_claim(rule, key, epoch, total, now.cluster_ns)
+                table.publish_remote_or_claim(rule, key, epoch, total, now.cluster)
             };
             if answer == Publish::Published {
                 claimed = true;

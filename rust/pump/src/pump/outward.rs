@@ -61,7 +61,7 @@ impl Pump {
         let mut rows = std::mem::take(&mut self.rows);
         rows.clear();
         let budget = self.tunables.dirty_rows_per_turn;
-        let marks = table.drain_dirty(budget, now.cluster_ns, &mut |row| rows.push(row));
+        let marks = table.drain_dirty(budget, now.cluster, &mut |row| rows.push(row));
         let count = rows.len();
         // Skipping a token bucket's replay means trusting its row's debt. That is in doubt during a
         // start, a reset or a clock step.
@@ -211,7 +211,7 @@ impl Pump {
         claimed: bool,
     ) {
         self.stats.rows_adopted += 1;
-        for epoch in self.rules[usize::from(row.rule)].kept(m.now.cluster_ns) {
+        for epoch in self.rules[usize::from(row.rule)].kept(m.now.cluster) {
             let known = m.node.own_count(row.rule, row.key, epoch);
             let base = if claimed && known > 0 {
                 self.rebase(m.node, row, epoch, known)
@@ -245,7 +245,7 @@ mod tests {
 
     use gabion_admit::{GcraPlan, Plan};
     use gabion_node::{Config, LimiterSpec, Now};
-    use gabion_rule::{Algorithm, CounterIdentity, Mode, Sliding};
+    use gabion_rule::{Algorithm, ClusterTime, CounterIdentity, Mode, Monotonic, Sliding};
     use gabion_table::{Charge, SubSpec, Table};
 
     use super::*;
@@ -256,8 +256,8 @@ mod tests {
     const HOUR_NS: u64 = 3_600_000_000_000;
     const EPOCH: u64 = 500_000;
     const NOW: Now = Now {
-        mono_ns: 1,
-        cluster_ns: EPOCH * HOUR_NS,
+        mono: Monotonic::from_nanos(1),
+        cluster: ClusterTime::from_nanos(EPOCH * HOUR_NS),
     };
     const KEY: Key = Key { a: 7, b: 7 };
 
@@ -278,7 +278,7 @@ mod tests {
             }],
             tunables: Default::default(),
         };
-        Node::new(config, 1)
+        Node::new(config, NOW.mono)
     }
 
     // spec: pmp-17
@@ -297,7 +297,7 @@ mod tests {
             let mut pump = Pump::new(&rules, 1, Default::default());
             pump.turn(&joined, &mut node, NOW);
             let mut charges = [Charge::new(0, KEY, 3, Mode::Enforce, 0)];
-            table.decide(&mut charges, NOW.cluster_ns);
+            table.decide(&mut charges, NOW.cluster);
             let m = &mut Member {
                 table: &joined,
                 node: &mut node,
@@ -323,7 +323,7 @@ mod tests {
         }];
         let table = Arc::new(Table::private(1 << 16, &rules).unwrap());
         let mut charges = [Charge::new(0, KEY, 3, Mode::Enforce, 0)];
-        table.decide(&mut charges, NOW.cluster_ns);
+        table.decide(&mut charges, NOW.cluster);
         let mut node = node(&rules[0]);
         let mut pump = Pump::new(&rules, 1, Default::default());
         // A reload has replaced the table before the pump could read it.
@@ -350,6 +350,6 @@ mod tests {
         pump.absorb_all(m, &rows);
 
         assert_eq!(node.own_count(0, KEY, EPOCH), 3);
-        assert_eq!(table.read(0, KEY, NOW.cluster_ns).used, 3);
+        assert_eq!(table.read(0, KEY, NOW.cluster).used, 3);
     }
 }

@@ -42,7 +42,7 @@ impl Pump {
         for rule in strict.filter(|rule| !rule.is_local()) {
             // The first epoch that is replicated. Peers have earlier hits under the old
             // incarnation.
-            rule.shared_from = rule.plan.epoch_of(renewal.at_ns) + 1;
+            rule.shared_from = rule.plan.epoch_of(renewal.at) + 1;
         }
     }
 
@@ -53,7 +53,7 @@ impl Pump {
             return;
         }
         m.table.set_renewal(Renewal {
-            at_ns: m.now.cluster_ns,
+            at: m.now.cluster,
             incarnation: m.node.next_incarnation(m.now),
         });
         // The bases are local hits from evicted rows. They belong to the old incarnation, so they
@@ -75,7 +75,7 @@ impl Pump {
         while left > 0 {
             let step = left.min(self.tunables.scrub_rows_per_turn.max(1));
             left -= step;
-            table.scrub(&mut cursor, step, now.cluster_ns, &mut |row| rows.push(row));
+            table.scrub(&mut cursor, step, now.cluster, &mut |row| rows.push(row));
             for row in rows.drain(..) {
                 self.absorb(m, &row);
                 let rule = self.rules.get(usize::from(row.rule));

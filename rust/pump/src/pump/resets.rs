@@ -26,7 +26,6 @@ use super::inward::net_total;
 use super::{Pump, RulePlan};
 use crate::buckets::{Buckets, Member};
 use crate::counters::Counters;
-use crate::limits::MS;
 
 /// The most times that a row is compared with the node. One comparison is not enough, since a
 /// concurrent hit makes the two differ.
@@ -43,7 +42,7 @@ impl Pump {
             let plan = self.rules.get(usize::from(rule));
             // A reset of a rule that is not replicated is skipped if it is older than this pump.
             if plan.is_some_and(RulePlan::is_local)
-                && was_reset_before(node, rule, key, self.buckets.start_ns(now) / MS)
+                && was_reset_before(node, rule, key, self.buckets.started_at(now).as_millis())
             {
                 continue;
             }
@@ -69,7 +68,7 @@ impl Pump {
         }
         // The number is the cluster time in milliseconds, so it can be compared with the time of a
         // reset. It rises even if the clock does not.
-        let rebuild = (m.table.rebuilds() + 1).max(m.now.cluster_ns / MS);
+        let rebuild = (m.table.rebuilds() + 1).max(m.now.cluster.as_millis());
         for (rule, key) in self.resets.clone() {
             // A key stays queued if its row was too busy. An index beyond `rules` is that of a
             // removed rule, which has no rows.
@@ -112,7 +111,7 @@ impl Pump {
         // The pairs of epoch and base to save: first a token bucket's current interval, if it is
         // one.
         let mut bases = Vec::from_iter(self.buckets.rebase(m, rule, key, &rows));
-        for epoch in self.rules[usize::from(rule)].kept(m.now.cluster_ns) {
+        for epoch in self.rules[usize::from(rule)].kept(m.now.cluster) {
             let holds_own = rows.iter().any(|row| {
                 let counts = &row.counts[..usize::from(row.n)];
                 !row.is_bucket() && counts.iter().any(|(counted, _)| *counted == epoch)
@@ -157,7 +156,7 @@ impl Pump {
         let plan = self.rules[usize::from(rule)];
         if plan.plan.as_window().is_some() {
             // Totals may still be waiting among the node's effects.
-            for epoch in plan.live(m.now.cluster_ns) {
+            for epoch in plan.live(m.now.cluster) {
                 let total = m.node.remote_total(rule, key, epoch);
                 if total > 0 {
                     self.publish(m, rule, key, epoch, total);
@@ -200,7 +199,7 @@ impl Pump {
         if plan.plan.as_bucket().is_some() {
             return self.buckets.owed(m, rule, key);
         }
-        let epochs = plan.live(m.now.cluster_ns);
+        let epochs = plan.live(m.now.cluster);
         let totals = epochs.map(|epoch| net_total(m.node, rule, key, epoch));
         Some(totals.sum())
     }
@@ -254,7 +253,7 @@ pub(super) fn export<T: Counters + ?Sized>(
     let mut rows = Vec::new();
     let used = m
         .table
-        .export_key(rule, key, m.now.cluster_ns, &mut |row| rows.push(row));
+        .export_key(rule, key, m.now.cluster, &mut |row| rows.push(row));
     // The hits in a table that a reload has replaced are relayed to the new table. Under a new rate
     // they go into other intervals of the bucket's history, so announcing them here too would
     // double them. The reload may come during the read, so this is checked after it. spec: pmp-17

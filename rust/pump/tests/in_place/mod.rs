@@ -65,7 +65,7 @@ impl Member {
     }
 
     pub(super) fn end_copy(&mut self, old: &Table<RawMem>) {
-        self.table.take_over(old, &|| self.at_ns, &mut || {});
+        self.table.take_over(old, &|| self.time, &mut || {});
         self.pump.end_copy();
     }
 
@@ -80,7 +80,7 @@ impl Member {
     fn charge(&self, name: u8, n: u64) -> bool {
         let charge = |at| {
             let mut charges = [Charge::new(at, key(n), 1, Mode::Enforce, 0)];
-            self.table.decide(&mut charges, self.at_ns);
+            self.table.decide(&mut charges, self.time);
         };
         self.index_of(name).map(charge).is_some()
     }
@@ -88,7 +88,7 @@ impl Member {
     fn usage(&self, name: u8, n: u64) -> Option<u64> {
         Some(
             self.table
-                .read(self.index_of(name)?, key(n), self.at_ns)
+                .read(self.index_of(name)?, key(n), self.time)
                 .used,
         )
     }

@@ -5,10 +5,10 @@ use std::ops::Range;
 use gabion_admit::Plan;
 use gabion_node::{Config, Node, Tunables};
 use gabion_pump::Pump;
-use gabion_rule::{CounterIdentity, Mode, RuleIdx};
+use gabion_rule::{ClusterTime, CounterIdentity, Mode, RuleIdx};
 use gabion_table::{Charge, Loss, SubSpec};
 
-use super::{HOUR, MS, Member, SECOND, START, key, limiter, node_tunables};
+use super::{HOUR, MS, Member, SECOND, START, key, limiter, mono, node_tunables};
 
 const CELLS: u32 = 1_000;
 const PERIOD: u64 = 60 * SECOND;
@@ -16,7 +16,7 @@ const PLANS: RuleIdx = 0;
 const ADDRESSES: RuleIdx = 1;
 
 /// Its table has room for everything, and its store does not.
-fn member(incarnation: u64, at_ns: u64) -> Member {
+fn member(incarnation: u64, time: ClusterTime) -> Member {
     let rules = [(1, u32::MAX, PERIOD), (2, 100, HOUR)].map(|(id, limit, window_ns)| SubSpec {
         identity: CounterIdentity([id; 16]),
         plan: Plan::fixed_window(limit, window_ns),
@@ -38,8 +38,8 @@ fn member(incarnation: u64, at_ns: u64) -> Member {
         },
     };
     let mut member = Member::new(1, &rules);
-    member.at_ns = at_ns;
-    member.node = Node::new(config, at_ns);
+    member.time = time;
+    member.node = Node::new(config, mono(time));
     member.pump = Pump::new(&least, 1, gabion_pump::Tunables::default());
     member.pump.prepare(&mut member.node);
     member
@@ -47,7 +47,7 @@ fn member(incarnation: u64, at_ns: u64) -> Member {
 
 fn settle(member: &mut Member) {
     for _ in 0..20 {
-        member.at_ns += MS;
+        member.time += MS;
         member.turn();
     }
 }
@@ -55,20 +55,20 @@ fn settle(member: &mut Member) {
 fn call(member: &mut Member, rule: RuleIdx, keys: Range<u64>) {
     for n in keys {
         let mut charges = [Charge::new(rule, key(n), 3, Mode::Enforce, 0)];
-        member.table.decide(&mut charges, member.at_ns);
+        member.table.decide(&mut charges, member.time);
     }
     settle(member);
 }
 
 fn next_period(member: &mut Member) {
-    member.at_ns += PERIOD;
+    member.time += PERIOD;
     settle(member);
 }
 
 fn restarted(old: &Member, incarnation: u64) -> Member {
     let (counts, rest) = old.node.export(0, 1 << 16);
     assert_eq!(rest, None);
-    let mut new = member(incarnation, old.at_ns);
+    let mut new = member(incarnation, old.time);
     let now = new.now();
     new.node.restore(&counts, now);
     settle(&mut new);
@@ -84,7 +84,7 @@ fn a_short_previous_period_survives_a_flood_under_another_rule() {
     call(&mut old, PLANS, 0..200);
     let new = restarted(&old, 2);
     for n in 0..200 {
-        assert_eq!(new.table.read_previous(PLANS, key(n), new.at_ns), 3);
+        assert_eq!(new.table.read_previous(PLANS, key(n), new.time), 3);
         assert_eq!(new.used(n), 3);
     }
     assert_eq!(new.table.losses_at(PLANS, START), []);
@@ -101,12 +101,12 @@ fn a_period_that_is_given_up_is_reported_until_it_expires() {
         call(&mut member, PLANS, 300..1_200);
         for incarnation in [2, 3] {
             member = restarted(&member, incarnation);
-            for at_ns in [START, START + PERIOD] {
-                let losses = member.table.losses_at(PLANS, at_ns);
+            for time in [START, START + PERIOD] {
+                let losses = member.table.losses_at(PLANS, time);
                 assert_eq!(losses, [Loss::Everywhere], "{customers}, {incarnation}");
             }
         }
-        member.at_ns += PERIOD;
+        member.time += PERIOD;
         next_period(&mut member);
         assert_eq!(member.node.export(0, 1 << 16), (Vec::new(), None));
     }
@@ -118,6 +118,11 @@ fn a_full_store_holds_the_mark_of_its_loss_for_its_peers() {
     for keys in [0..1_200, 1_200..4_000] {
         call(&mut member, PLANS, keys);
         let mark = gabion_node::LOSS_MARK;
-        assert_eq!(member.node.own_count(PLANS, mark, START / PERIOD), 1);
+        assert_eq!(
+            member
+                .node
+                .own_count(PLANS, mark, START.as_nanos() / PERIOD),
+            1
+        );
     }
 }

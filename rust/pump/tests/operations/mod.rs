@@ -7,13 +7,13 @@ use gabion_rule::Pace;
 use gabion_table::{SubSpec, Table, carry};
 use gabion_wire::{Retirement, Tombstone};
 
-use super::{HOUR, MS, Pair, SECOND, key, rules};
+use super::{HOUR, Pair, SECOND, key, rules};
 
 /// Has the second member retire the first, whose counts it holds.
 fn retire_first(pair: &mut Pair) {
     let retirement = Tombstone::Retirement(Retirement {
         origin: pair.members[0].node.origin(),
-        at_ms: pair.members[1].at_ns / MS,
+        at_ms: pair.members[1].time.as_millis(),
         until_ms: u64::MAX,
     });
     pair.members[1].node.merge_tombstones(&[retirement]);
@@ -59,7 +59,7 @@ fn a_retired_strict_member_keeps_its_share_and_what_it_has_used() {
     assert!(!pair.members[0].hit(1, 1), "it started in this window");
     pair.members
         .iter_mut()
-        .for_each(|member| member.at_ns += HOUR);
+        .for_each(|member| member.time += HOUR);
     pair.run(3 * SECOND);
     assert!(pair.members[0].hit(1, 40));
     pair.run(SECOND);
@@ -102,7 +102,7 @@ fn hits_in_a_replaced_table_reach_its_successor_without_waiting_for_the_scrub() 
     assert!(member.hit(1, 10));
     let mut successor = Table::private(1 << 20, &rules).unwrap();
     let old = Arc::new(std::mem::replace(&mut member.table, successor));
-    carry(&old, &rules, &mut member.table, &rules, member.at_ns);
+    carry(&old, &rules, &mut member.table, &rules, member.time);
     successor = std::mem::replace(&mut member.table, Arc::into_inner(old).unwrap());
     assert!(member.hit(1, 3));
     pair.run(SECOND);
@@ -178,7 +178,7 @@ fn a_new_leader_never_frees_the_row_of_a_reset_bucket_whose_rate_has_changed() {
                 let member = &mut pair.members[at];
                 let fresh = Table::private(1 << 20, &rules).unwrap();
                 let old = Arc::new(std::mem::replace(&mut member.table, fresh));
-                carry(&old, &member.rules, &mut member.table, &rules, member.at_ns);
+                carry(&old, &member.rules, &mut member.table, &rules, member.time);
                 member.rules.clone_from(&rules);
                 member.new_leader(session);
                 let row = row_of_key(&pair);
@@ -245,7 +245,8 @@ fn hits_on_a_reset_key_while_leaders_change_are_all_counted_once() {
         for round in 1..=3 {
             pair.run(SECOND);
             let member = &mut pair.members[0];
-            let (saved, now) = (member.node.file_tombstones(), member.now());
+            let saved = member.node.file_tombstones();
+            let now = member.now();
             assert!(member.hit(1, 2), "nobody reads the table");
             member.new_leader(1 + round);
             member.node.set_restoring(true);

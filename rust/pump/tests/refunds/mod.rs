@@ -17,7 +17,7 @@ fn bucket() -> Vec<SubSpec> {
 }
 
 fn refund(member: &Member, hits: u32) -> u32 {
-    member.table.refund(0, key(1), hits, BURST, member.at_ns)
+    member.table.refund(0, key(1), hits, BURST, member.time)
 }
 
 // spec: bud-7
@@ -38,7 +38,8 @@ fn a_pump_that_lags_undoes_neither_hits_nor_refunds() {
         pair.run(SECOND);
         let mut used = 0;
         for step in 0..300 {
-            let (member, hits) = (&pair.members[0], 1 + below(400));
+            let member = &pair.members[0];
+            let hits = 1 + below(400);
             match below(3) {
                 0 if member.hit(1, hits) => used += hits,
                 0 => assert!(used + hits > BURST, "seed {seed}, step {step}"),
@@ -111,17 +112,18 @@ fn a_refund_that_arrived_before_the_mark_counts_after_a_local_refund() {
     pair.members[0].pump = Pump::new(&bucket(), 2, no_scrub);
     assert!(pair.members[1].hit(1, 600));
     pair.run(SECOND);
-    let (now, peer) = (pair.members[1].now(), &mut pair.members[1].node);
+    let now = pair.members[1].now();
+    let peer = &mut pair.members[1].node;
     let mut intervals = Vec::new();
     peer.each_record(0, key(1), &mut |interval, _| intervals.push(interval));
     let unmarked = Record::Hits {
         hits: 500,
-        first_ns: now.cluster_ns,
+        first_at: now.cluster,
     };
     peer.record(
         0,
         key(1).refunds(),
-        intervals[0].at(now.cluster_ns),
+        intervals[0].at(now.cluster),
         unmarked,
         now,
     );
@@ -130,7 +132,7 @@ fn a_refund_that_arrived_before_the_mark_counts_after_a_local_refund() {
     assert_eq!(member.used(1), 600);
     // The pump meets some of these rows before the mark's.
     assert!((2..50).all(|n| member.hit(n, 10)));
-    assert_eq!(member.table.refund(0, key(2), 5, BURST, member.at_ns), 5);
+    assert_eq!(member.table.refund(0, key(2), 5, BURST, member.time), 5);
     pair.run(SECOND);
     assert_eq!(pair.members[0].used(1), 100);
 }
@@ -146,7 +148,7 @@ fn a_small_refund_reaches_the_peer_as_soon_as_the_last_hit_did() {
             assert_eq!(refund(&pair.members[0], 1), 1);
             pair.run(SECOND / 200);
             let peer = &pair.members[1];
-            let verdict = peer.table.net_verdict(0, key(1), 0, BURST, peer.at_ns);
+            let verdict = peer.table.net_verdict(0, key(1), 0, BURST, peer.time);
             assert_eq!(verdict.unwrap().reading.used, u64::from(BURST - refunded));
         }
     }
@@ -159,7 +161,7 @@ fn hits_after_a_refund_add_to_a_debt_that_only_a_checkpoint_shows() {
     let member = &pair.members[0];
     let shift = bucket()[0].plan.as_bucket().unwrap().tick_shift();
     // A debt that no replicated hit explains.
-    (member.table).merge_level(0, key(1), 600 << shift, member.at_ns);
+    (member.table).merge_level(0, key(1), 600 << shift, member.time);
     assert!(member.hit(1, 1));
     pair.run(SECOND);
     let mut used = 601;

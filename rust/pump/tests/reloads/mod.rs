@@ -6,6 +6,7 @@ use std::sync::Arc;
 use gabion_admit::{GcraPlan, Plan};
 use gabion_node::{Count, Interval, Progress, Record};
 use gabion_pump::{Pump, Tunables};
+use gabion_rule::ClusterTime;
 use gabion_table::{SubSpec, Table, carry};
 use gabion_wire::Tombstone;
 
@@ -70,7 +71,8 @@ impl Trial {
     fn agree(&mut self, forgiven: f64) {
         self.is_checking = true;
         self.run(MS);
-        let (used, least) = (self.used(), self.debt - self.tolerance - forgiven);
+        let used = self.used();
+        let least = self.debt - self.tolerance - forgiven;
         assert!(used.iter().all(|used| *used >= least), "{used:?} < {least}");
     }
 
@@ -85,17 +87,19 @@ impl Trial {
         let member = &mut self.pair.members[at];
         let now = member.now();
         member.node.reset_keys(&[(0, key(1))], now).unwrap();
-        (self.debt, self.is_checking) = (0.0, false);
+        self.debt = 0.0;
+        self.is_checking = false;
         self.run(300 * MS);
         self.agree(0.0);
     }
 
     /// Gives a member a new table, node and pump for the current rate. The rows are carried over.
     fn restart_driver(&mut self, at: usize) {
-        let (member, rules) = (&mut self.pair.members[at], bucket(self.per_second));
+        let member = &mut self.pair.members[at];
+        let rules = bucket(self.per_second);
         let fresh = Table::private(1 << 20, &rules).unwrap();
         let old = Arc::new(std::mem::replace(&mut member.table, fresh));
-        carry(&old, &member.rules, &mut member.table, &rules, member.at_ns);
+        carry(&old, &member.rules, &mut member.table, &rules, member.time);
         self.session += 1;
         member.rules = rules;
         member.new_leader(self.session);
@@ -223,7 +227,8 @@ fn a_reload_applies_the_reset_that_the_old_pump_had_not_seen() {
     let member = &mut trial.pair.members[0];
     let now = member.now();
     member.node.reset_keys(&[(0, key(1))], now).unwrap();
-    (trial.debt, trial.is_checking) = (0.0, false);
+    trial.debt = 0.0;
+    trial.is_checking = false;
     trial.reload(&[0]);
     trial.run(2 * SECOND);
     trial.agree(0.0);
@@ -305,11 +310,12 @@ fn a_new_member_charges_nothing_for_the_part_of_a_history_that_comes_first() {
     for n in 2..5_000 {
         let member = &mut trial.pair.members[0];
         let interval = Interval {
-            start_ns: 0,
+            start: ClusterTime::ZERO,
             width_ns: 16_384 * MS,
             rate: 1,
         };
-        let (interval, now) = (interval.at(member.at_ns), member.now());
+        let interval = interval.at(member.time);
+        let now = member.now();
         member
             .node
             .record(0, key(n), interval, Record::Checkpoint(1), now);
@@ -387,9 +393,7 @@ fn a_lowered_rate_holds_from_its_change_until_the_old_intervals_are_long_gone() 
             for member in &trial.pair.members {
                 assert!(member.hit(1, 3 + refunded));
                 assert_eq!(
-                    member
-                        .table
-                        .refund(0, key(1), refunded, BURST, member.at_ns),
+                    member.table.refund(0, key(1), refunded, BURST, member.time),
                     refunded
                 );
                 trial.debt += 3.0;
@@ -415,7 +419,8 @@ fn any_sequence_of_operations_leaves_the_debt_of_an_ideal_bucket() {
         trial.hit(0, 100);
         let mut was_reset = false;
         for _ in 0..16 {
-            let (operation, at) = (below(12), below(2) as usize);
+            let operation = below(12);
+            let at = below(2) as usize;
             println!(
                 "seed {seed}: operation {operation} at {at}, rate {}",
                 trial.per_second

@@ -217,7 +217,8 @@ mod tests {
     fn padding_does_not_change_the_client() {
         for before in ["198.51.100.1, ", "unknown,", "1", "[", "\0"] {
             for after in ["", ",10.0.0.9", ",", " "] {
-                let (before, after) = (before.repeat(5_000), after.repeat(5_000));
+                let before = before.repeat(5_000);
+                let after = after.repeat(5_000);
                 let forwarded = format!("{before},203.0.113.50{after}");
                 assert_eq!(of("10.0.0.1", &forwarded), address("203.0.113.50"));
             }

@@ -1,9 +1,8 @@
 //! The entries of a lookup that follows a file or a URL, or whose keys are networks.
 //!
-//! A lookup has exactly one of `values`, `file` and `url`. With a file, a URL or `networks`, its
-//! entries are an immutable [`Snapshot`], which requests read without a lock. The *follower*, which
-//! watches the source from outside this crate, replaces the snapshot as a whole. A request keeps
-//! the snapshot that it has read, so it sees one value of the attribute throughout.
+//! The entries are an immutable [`Snapshot`], which requests read without a lock, and which
+//! `gabion-lists` replaces as a whole. A request keeps the snapshot that it has read, so it sees
+//! one value of the attribute throughout.
 //!
 //! Each member reads the source for itself. The entries are not replicated, and neither they nor
 //! the source are in a rule's digest.

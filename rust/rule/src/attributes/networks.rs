@@ -98,7 +98,7 @@ impl Networks {
 
     /// The name and publication date of each preset in the list that can become outdated.
     // spec: attr-4
-    pub fn dated_presets(&self) -> impl Iterator<Item = (&'static str, &'static str)> + '_ {
+    pub(crate) fn dated_presets(&self) -> impl Iterator<Item = (&'static str, &'static str)> + '_ {
         self.entries
             .iter()
             .filter_map(|entry| preset(entry.strip_prefix("preset:")?))

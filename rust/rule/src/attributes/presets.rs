@@ -5,8 +5,7 @@
 //! clients share one address until the operator lists that range next to the preset.
 //!
 //! To update `cloudflare`, copy `www.cloudflare.com/ips-v4` and `/ips-v6` into this file, change
-//! `as_of`, and run `cargo test -p gabion-rule presets`.
-//! `docs/reference/rules.md` has the date too.
+//! `as_of` here and in `docs/reference/rules.md`, and run `cargo test -p gabion-rule presets`.
 // defines: attr-4
 
 /// A named list of networks.

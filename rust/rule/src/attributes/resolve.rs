@@ -45,7 +45,7 @@ pub trait Source<'r> {
 
     /// The attribute as the client sent it, if the adapter may have rewritten it, as nginx decodes
     /// and rewrites `$uri`. The normal form is computed from this text.
-    fn as_sent(&self, _slot: u16) -> Option<&'r [u8]> {
+    fn as_sent(&self, _index: u16) -> Option<&'r [u8]> {
         None
     }
 

@@ -144,7 +144,8 @@ fn attributes_are_computed_lazily_and_once() {
         Found::Value(b"/api/v4/virtual_registries/packages/npm/7/x")
     };
     let resolver = Resolver::new(&bound, &source);
-    let (first, second) = (resolver.value(group), resolver.value(group));
+    let first = resolver.value(group);
+    let second = resolver.value(group);
     assert_eq!(
         (first, second),
         (Found::Value(b"umbrella"), Found::Value(b"umbrella"))

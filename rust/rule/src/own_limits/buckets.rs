@@ -1,7 +1,5 @@
 //! Derives the keys of the table rows that a key uses under a token bucket with tiers.
 //!
-//! A row's *debt* is what it has been charged and has not yet refilled.
-//!
 //! A key's plan sets its scale, as the parent module describes. A count of parts means something
 //! only under one scale, and a key's plan can change. So each plan that a key has had lately keeps
 //! up to three rows:

@@ -52,7 +52,13 @@ impl Problems {
     }
 
     /// Reports an error with a spelling suggestion.
-    pub fn at_with(&self, pos: Pos, key: &str, message: impl Into<String>, suggestion: &str) {
+    pub(crate) fn at_with(
+        &self,
+        pos: Pos,
+        key: &str,
+        message: impl Into<String>,
+        suggestion: &str,
+    ) {
         self.at_near(pos, key, message.into(), Some(suggestion));
     }
 

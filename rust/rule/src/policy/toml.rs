@@ -163,9 +163,8 @@ mod tests {
         let text = "a = 1_000\n# é\n[b.c]\nd = 0.50 # x\ne = ['é', \"y\"]\nf = true\ng = 0x1F\n\
                     h = 5e-1\ni = -1\n[[b.l]]\nz = 1979-05-27\n";
         let root = parse("f.toml", text).unwrap();
-        let (b, place) = (root.get("b").unwrap(), |n: &Node| {
-            (n.pos.line, n.pos.column)
-        });
+        let b = root.get("b").unwrap();
+        let place = |n: &Node| (n.pos.line, n.pos.column);
         let c = b.get("c").unwrap();
         let text = |key: &str| c.get(key).unwrap().as_text().unwrap();
         assert_eq!(root.get("a").unwrap().as_text(), Some("1000"));

@@ -1,14 +1,9 @@
-//! Parses a YAML document into a tree of [`Node`]s with line and column positions.
+//! Parses a YAML document into a tree of [`Node`]s with line and column positions. Scalars stay
+//! text; the code that reads a key decides its type.
 //!
-//! Aliases and merge keys are expanded into copies, so a few nested ones could otherwise fill the
+//! Bad input gives an error with a position and never panics. The bounds are in [`crate::limits`].
+//! They cover aliases and merge keys, which are expanded into copies and could otherwise fill the
 //! memory.
-//!
-//! Bad input (binary, not UTF-8, huge, an alias bomb) gives an error with a position and never
-//! panics. Scalars stay text; the code that reads a key decides its type.
-//!
-//! A document is limited to 64 MiB, 4,000,000 values and 64 levels, and a policy to 65,535 rules.
-//! Within those limits, aliases and merge keys may add 100,000 values and 4 MiB of text, or 32
-//! values and 512 bytes for each preceding value if that is more.
 //!
 //! A byte-order mark, CRLF line endings and empty documents (a trailing `---`) are accepted.
 //! Duplicate keys, a second document that is not empty, keys that are not scalars, and tags outside

@@ -161,7 +161,6 @@ limits:
 - {name: f, domain: d, rate: 1r/s, replaces: c, descriptors: [{key: f}]}
 "#;
     let found = &table(yaml);
-    assert!(found.any_replaces());
     let spared = |from: RuleIdx| (0..5).filter(move |to| found.replaces(from, *to));
     assert_eq!(spared(2).collect::<Vec<_>>(), [0, 1]);
     assert_eq!(spared(4).collect::<Vec<_>>(), [2]);

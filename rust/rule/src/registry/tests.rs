@@ -44,7 +44,8 @@ fn an_empty_block_is_its_defaults() {
         assert_eq!(rule.place.as_ref().map(|place| place.line), Some(1));
         let denial = rule.denial.as_ref().unwrap();
         assert_eq!(denial.content_type.as_deref(), Some("application/json"));
-        let (body, headers) = (denial.body.as_deref().unwrap(), denial.headers.len());
+        let body = denial.body.as_deref().unwrap();
+        let headers = denial.headers.len();
         if rule.name.starts_with("admin") {
             assert_eq!((body, headers), (r#"{"error":"rate limit exceeded"}"#, 0));
         } else {

@@ -212,7 +212,8 @@ fn yaml(policy: &[Written]) -> String {
     }
     out.push_str("limits:\n");
     for (at, rule) in policy.iter().enumerate() {
-        let (domain, mode) = (rule.domain, rule.mode);
+        let domain = rule.domain;
+        let mode = rule.mode;
         let lead = format!("- {{name: r{at}, domain: {domain}, mode: {mode}, match: request");
         out.push_str(&lead);
         if mode != "unlimited" {
@@ -510,7 +511,8 @@ proptest! {
         let flags = FlagStates::new(&ask);
         let context = Context { hasher: &hasher, generation: &generation, flags: &flags };
         let oracle = Oracle { policy: &policy, rules: &rules, set: &set, hasher: &hasher };
-        let (mut aside, mut before) = (Aside::default(), Vec::new());
+        let mut aside = Aside::default();
+        let mut before = Vec::new();
         for sent in &request {
             let mut out = ArrayVec::new();
             let mut dropped = BTreeMap::new();
@@ -575,7 +577,8 @@ fn a_rule_with_an_unreadable_tier_displaces_no_other() {
     };
     for (plan, expected) in [(None, [1].as_slice()), (Some("free"), &[0])] {
         let sent: Sent = [("plan", plan)].into_iter().collect();
-        let (mut aside, mut out) = (Aside::default(), ArrayVec::new());
+        let mut aside = Aside::default();
+        let mut out = ArrayVec::new();
         table.gather(b"d", &sent, &context, &mut aside, &mut out, &mut |_, _| {});
         let applied: Vec<RuleIdx> = out.iter().map(|found| found.rule).collect();
         assert_eq!(applied, expected, "{plan:?}");

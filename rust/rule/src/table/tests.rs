@@ -168,7 +168,8 @@ fn too_many_signatures_are_refused() {
 fn duplicate_counters_are_rejected_with_both_locations() {
     let mut first = rule("first", &[("a", "*"), ("b", "x")]);
     let mut second = rule("second", &[("b", "x"), ("a", "*")]);
-    (first.limiter, second.limiter) = ("shared".into(), "shared".into());
+    first.limiter = "shared".into();
+    second.limiter = "shared".into();
     first.place = Some(Place::new("a.yaml", 3, 5));
     second.place = Some(Place::new("b.yaml", 7, 5));
     // Changing the rate or mode does not change the counters.
@@ -338,7 +339,8 @@ fn any_rules() -> impl Strategy<Value = Vec<Rule>> {
     proptest::collection::vec(one, 0..24).prop_map(|specs| {
         let build = |(i, (descriptors, mode, domain)): (usize, (Vec<_>, u8, String))| {
             let mut rule = rule(&format!("r{i}"), &[("x", "*")]);
-            (rule.descriptors, rule.domain) = (descriptors, domain);
+            rule.descriptors = descriptors;
+            rule.domain = domain;
             rule.mode = if mode == 0 {
                 Mode::Disabled
             } else {

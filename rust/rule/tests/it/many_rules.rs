@@ -41,7 +41,8 @@ fn evaluate(table: &RuleTable, entries: Descriptor<'_>, scan: Scan) -> (Vec<Rule
         entries,
         has_query: false,
     };
-    let (mut aside, mut outcomes) = (Aside::default(), Vec::new());
+    let mut aside = Aside::default();
+    let mut outcomes = Vec::new();
     table.for_each_request_rule(b"d", &values, &context, &mut aside, scan, |_, outcome| {
         outcomes.push(outcome);
     });
@@ -154,7 +155,9 @@ fn the_request_index_agrees_with_evaluating_every_rule() {
     // The second clause is either in the same alternative or in one of its own.
     for separator in [", ", "}, {"] {
         let table = table(count, |i| {
-            let (key, y, z) = (keys[i % 6], patterns[i / 6 % 8], patterns[i / 48]);
+            let key = keys[i % 6];
+            let y = patterns[i / 6 % 8];
+            let z = patterns[i / 48];
             let extra = match i {
                 201 => "replaces: [r0, r383]",
                 302 => "last: true",
@@ -167,7 +170,9 @@ fn the_request_index_agrees_with_evaluating_every_rule() {
         });
         let mut applied = BTreeSet::new();
         for i in 0..216 {
-            let (x, y, z) = (values[i % 6], values[i / 6 % 6], values[i / 36]);
+            let x = values[i % 6];
+            let y = values[i / 6 % 6];
+            let z = values[i / 36];
             let request: Descriptor<'_> = &[(b"x", x), (b"y", y), (b"z", z)];
             let (expected, _) = evaluate(&table, request, Scan::All);
             assert_eq!(evaluate(&table, request, Scan::Indexed).0, expected);

@@ -24,7 +24,7 @@ fn applying(filler: usize, path: &str, host: &str) -> String {
         .collect();
     let policy = parse_limits("test", &format!("limits:\n{rules}")).expect("a policy");
     let table = RuleTable::build(policy.rules).expect("rules");
-    let source = |slot| match table.sources().name(slot) {
+    let source = |source_index| match table.sources().name(source_index) {
         b"path" => Found::of(path.as_bytes()),
         b"host" => Found::of(host.as_bytes()),
         _ => Found::Absent,

@@ -15,8 +15,8 @@ fn load(settings: &str) -> Policy {
 fn applies(policy: &Policy, request: &[(&str, &str)]) -> bool {
     let table = RuleTable::with_attributes(policy.rules.clone(), &policy.attributes);
     let table = table.expect("valid rules");
-    let source = |slot| {
-        let name = table.sources().name(slot);
+    let source = |source_index| {
+        let name = table.sources().name(source_index);
         let entry = request.iter().find(|(key, _)| key.as_bytes() == name);
         entry.map_or(Found::Absent, |(_, value)| Found::of(value.as_bytes()))
     };
@@ -25,8 +25,10 @@ fn applies(policy: &Policy, request: &[(&str, &str)]) -> bool {
         generation: &|_| 0,
         flags: &FlagStates::new(&|_| None),
     };
-    let (values, mut found) = (Resolver::new(table.attributes(), &source), false);
-    let (aside, scan) = (&mut Default::default(), gabion_rule::Scan::Indexed);
+    let values = Resolver::new(table.attributes(), &source);
+    let mut found = false;
+    let aside = &mut Default::default();
+    let scan = gabion_rule::Scan::Indexed;
     table.for_each_request_rule(b"d", &values, &context, aside, scan, |rule, result| {
         found |= usize::from(rule) + 1 == policy.rules.len() && result.is_ok();
     });

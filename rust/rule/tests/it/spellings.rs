@@ -11,7 +11,8 @@ fn policy(settings: &str) -> String {
 
 /// Checks that a rule loads again from its printed form.
 fn round_trip(policy: &Policy) -> Rule {
-    let (printed, rule) = (policy_to_yaml(policy).expect("YAML"), &policy.rules[0]);
+    let printed = policy_to_yaml(policy).expect("YAML");
+    let rule = &policy.rules[0];
     let mut again = parse_limits("p.yaml", &printed).expect(&printed);
     again.rules[0].place.clone_from(&rule.place);
     assert_eq!(
@@ -149,7 +150,8 @@ fn sizes_take_nginx_and_kubernetes_units() {
 
 #[test]
 fn byte_order_marks_crlf_and_empty_documents_are_ignored() {
-    let (body, digest) = (policy("rate: 1/s"), rule("rate: 1/s").digest());
+    let body = policy("rate: 1/s");
+    let digest = rule("rate: 1/s").digest();
     for before in ["", "\u{feff}", "\u{feff}---\n", "---\n# comment\n---\n"] {
         for after in ["", "---", "---\n", "...\n", "---\n# comment\n---\n"] {
             for newline in ["\n", "\r\n"] {
@@ -229,7 +231,8 @@ fn delay_needs_a_count_and_a_token_bucket() {
 #[test]
 fn overdraft_works_with_every_algorithm_and_keeps_the_counters() {
     for limit in ["rate: 9/m", "rate: 9/m, bucket: 1s", "rate: 9/m, burst: 3"] {
-        let (off, on) = (load(limit), load(&format!("{limit}, overdraft: true")));
+        let off = load(limit);
+        let on = load(&format!("{limit}, overdraft: true"));
         assert_eq!(load(&format!("{limit}, overdraft: off")), off);
         let rule = round_trip(&on);
         let plain = &off.rules[0];

@@ -1,11 +1,9 @@
-//! Keeps the rows of a key under a token bucket with tiers, so that its debt survives a change of
-//! tier. [`gabion_rule::own_limits::buckets`] describes the rows.
-//!
-//! Markers and seeds are ordinary rows of the bucket, so they drain, migrate, replicate and are
+//! Keeps the rows of a key under a token bucket with tiers, as [`gabion_rule::own_limits::buckets`]
+//! describes them. Markers and seeds are ordinary rows, so they drain, migrate, replicate and are
 //! saved in step with the debt that they describe. spec: bkt-15 to bkt-17
 
 use gabion_rule::own_limits::buckets::{KeyPlan, SEED_HITS, family, seed_of};
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, RuleIdx};
 
 use super::owed_ticks;
 use crate::Table;
@@ -23,7 +21,7 @@ impl<M: Mem> Table<M> {
         &self,
         rule: RuleIdx,
         key: Key,
-        now_ns: u64,
+        now: ClusterTime,
         visit: &mut dyn FnMut(KeyPlan, u64),
     ) {
         let Some(sub) = self.sub(rule) else { return };
@@ -31,14 +29,20 @@ impl<M: Mem> Table<M> {
         if let (Some(old), Some(from)) = (self.unfinished_predecessor(), sub.inherits_from)
             && let Some(old_sub) = old.sub(from)
         {
-            old.each_marker(old_sub, key, now_ns, visit);
+            old.each_marker(old_sub, key, now, visit);
         }
-        self.each_marker(sub, key, now_ns, visit);
+        self.each_marker(sub, key, now, visit);
     }
 
     /// Visits the markers of a key in this table alone. They all have the fingerprint of one key,
     /// their *family*, so every row with that fingerprint is a candidate.
-    fn each_marker(&self, sub: &Sub, key: Key, now_ns: u64, visit: &mut dyn FnMut(KeyPlan, u64)) {
+    fn each_marker(
+        &self,
+        sub: &Sub,
+        key: Key,
+        now: ClusterTime,
+        visit: &mut dyn FnMut(KeyPlan, u64),
+    ) {
         let Some(bucket) = sub.gcra() else { return };
         let lookup = Lookup::of(sub, family(key));
         for set in lookup.all() {
@@ -56,7 +60,7 @@ impl<M: Mem> Table<M> {
                     else {
                         continue;
                     };
-                    let parts = owed_ticks(spot, bucket.ticks(now_ns)) >> bucket.tick_shift();
+                    let parts = owed_ticks(spot, bucket.ticks(now)) >> bucket.tick_shift();
                     // A fingerprint can match by chance, and a marker without debt has lapsed.
                     if let Some(plan) = KeyPlan::of_marker(key, marker)
                         && parts > 0
@@ -69,11 +73,11 @@ impl<M: Mem> Table<M> {
     }
 
     /// Gives the row of a later plan at least this debt, and has the driver replicate that.
-    pub fn seed_plan(&self, rule: RuleIdx, row: Key, parts: u64, now_ns: u64) {
+    pub fn seed_plan(&self, rule: RuleIdx, row: Key, parts: u64, now: ClusterTime) {
         // `SEED_HITS` is not a real count: by it the driver recognises a written seed. The plan's
         // own row records no hits, since the seed already replicates this debt.
-        self.raise_and_record(rule, seed_of(row), parts, SEED_HITS, now_ns);
-        self.raise_and_record(rule, row, parts, 0, now_ns);
+        self.raise_and_record(rule, seed_of(row), parts, SEED_HITS, now);
+        self.raise_and_record(rule, row, parts, 0, now);
     }
 
     /// Makes a marker that owes `marked` parts outlast a debt of `owed` parts. Returns the parts
@@ -87,7 +91,7 @@ impl<M: Mem> Table<M> {
         marker: Key,
         marked: u64,
         owed: u64,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> u64 {
         let Some(burst) = self.plan(rule).map(|plan| u64::from(plan.limit())) else {
             return marked;
@@ -96,45 +100,59 @@ impl<M: Mem> Table<M> {
             return marked;
         }
         let parts = owed + owed / 2 + burst.div_ceil(32);
-        self.raise_marker(rule, marker, marked, parts, now_ns);
+        self.raise_marker(rule, marker, marked, parts, now);
         parts
     }
 
     /// Makes a marker that owes `marked` parts owe `parts`.
-    pub fn raise_marker(&self, rule: RuleIdx, marker: Key, marked: u64, parts: u64, now_ns: u64) {
+    pub fn raise_marker(
+        &self,
+        rule: RuleIdx,
+        marker: Key,
+        marked: u64,
+        parts: u64,
+        now: ClusterTime,
+    ) {
         let added = u32::try_from(parts.saturating_sub(marked)).unwrap_or(u32::MAX);
-        self.raise_and_record(rule, marker, parts, added, now_ns);
+        self.raise_and_record(rule, marker, parts, added, now);
     }
 
     /// Charges the row of one plan for hits that were admitted under another, but no further than
     /// to an empty bucket. A key that alternates between plans thus gains nothing. Returns the
     /// parts that the row then owes.
-    pub fn mirror(&self, rule: RuleIdx, row: Key, parts: u64, now_ns: u64) -> u64 {
+    pub fn mirror(&self, rule: RuleIdx, row: Key, parts: u64, now: ClusterTime) -> u64 {
         let Some(sub) = self.sub(rule) else { return 0 };
-        let before = self.read(rule, row, now_ns);
+        let before = self.read(rule, row, now);
         let parts = u32::try_from(parts).unwrap_or(u32::MAX);
         // `Saturate` charges without refusing, even if a concurrent request has taken the rest.
         let op = RowOp::of(parts.min(before.remaining), None, Act::Saturate);
         if op.hits == 0 {
             return before.used;
         }
-        let spot = self.live_or_claimed(sub, row, now_ns).ok();
-        let (verdict, _) = self.charge(sub, row, op, spot, now_ns);
+        let spot = self.live_or_claimed(sub, row, now).ok();
+        let (verdict, _) = self.charge(sub, row, op, spot, now);
         verdict.reading.used
     }
 
     /// Raises a row's debt to `parts`, and adds `recorded` to the hits that are replicated.
-    fn raise_and_record(&self, rule: RuleIdx, row: Key, parts: u64, recorded: u32, now_ns: u64) {
+    fn raise_and_record(
+        &self,
+        rule: RuleIdx,
+        row: Key,
+        parts: u64,
+        recorded: u32,
+        now: ClusterTime,
+    ) {
         let Some(sub) = self.sub(rule) else { return };
         let Some(bucket) = sub.gcra() else { return };
-        if parts == 0 || self.live_or_claimed(sub, row, now_ns).is_err() {
+        if parts == 0 || self.live_or_claimed(sub, row, now).is_err() {
             return;
         }
-        self.merge_level(rule, row, parts << bucket.tick_shift(), now_ns);
+        self.merge_level(rule, row, parts << bucket.tick_shift(), now);
         if recorded == 0 {
             return;
         }
-        if let Some(line_index) = self.record_local(sub, bucket, row, recorded, now_ns) {
+        if let Some(line_index) = self.record_local(sub, bucket, row, recorded, now) {
             self.mark_reserved(line_index);
         }
     }

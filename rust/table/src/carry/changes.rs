@@ -1,7 +1,5 @@
-//! Completes the copy of a table that was still being charged while it was copied.
-//!
-//! Copying a large table takes too long for requests to wait. So the caller takes [`Fingerprints`],
-//! copies the table while requests go on, and stops them only for [`carry_changes`].
+//! Completes the copy of a table that was still being charged. Copying a large table takes too long
+//! for requests to wait, so the caller stops them only for [`carry_changes`].
 
 use std::sync::Arc;
 
@@ -11,6 +9,7 @@ use crate::layout::{AT_REFUNDS, RING};
 use crate::mem::Mem;
 use crate::pool::Row;
 use crate::types::SubSpec;
+use gabion_rule::ClusterTime;
 
 /// An odd multiplier, so that a change of any one word changes a fingerprint.
 const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -54,7 +53,7 @@ pub fn carry_changes<M: Mem>(
     new: &mut Table<M>,
     new_rules: &[SubSpec],
     before: &Fingerprints,
-    now_ns: u64,
+    now: ClusterTime,
 ) -> Carried {
     new.link_to(new_rules, old, old_rules);
     new.inherit_losses(old);
@@ -71,8 +70,8 @@ pub fn carry_changes<M: Mem>(
             };
             // A row is copied only when it is claimed, so the earlier copy has to go.
             new.forget_in(sub, row.key);
-            let worth = old.worth(row.sub, row.sub.format, row.spot, now_ns);
-            new.take_over_row(sub, row.key, worth, now_ns, &mut carried);
+            let worth = old.worth(row.sub, row.sub.format, row.spot, now);
+            new.take_over_row(sub, row.key, worth, now, &mut carried);
         }
     }
     new.predecessor = None;

@@ -1,7 +1,5 @@
-//! The driver's side of the table of denied keys: finds what peers lack, and stores their denials.
-//!
-//! A new ban or strike is *urgent*, because peers must act on it. A plain denial only marks its row
-//! as *changed*, since peers just list it. A cursor that wraps gives every row its turn.
+//! Finds the denials that peers lack, and stores theirs. A new ban or strike is *urgent*, because
+//! peers must act on it. A plain denial only marks its row as *changed*, since peers just list it.
 
 use gabion_rule::denied::{Dated, Denials};
 
@@ -12,7 +10,8 @@ use super::{
 use crate::mem::Mem;
 
 impl DeniedKeys {
-    /// Takes up to `most` rows from a bitmap. It starts at `cursor`, which is advanced and wraps.
+    /// Takes up to `most` rows from a bitmap. It starts at `cursor`, which is advanced and wraps,
+    /// so that every row has its turn.
     fn take(&self, bitmap: usize, cursor: &mut usize, most: usize) -> Vec<Entry> {
         let mut taken = Vec::new();
         // At most one lap. `rows` is empty while the table is unused.

@@ -1,14 +1,12 @@
-//! Running totals for statistics that few rules have, such as bans started and requests queued.
-//!
-//! They are in the memory of the denied keys, so all workers share them and they outlive reloads.
-//! An entry is a name, or 0 if it is free, and a value. Entries are never removed, and a total that
-//! finds no entry within 64 linear probes is dropped.
+//! Running totals for statistics that few rules have, such as bans started. They are in the memory
+//! of the denied keys, so all workers share them and they outlive reloads.
 
 use super::{AT_TOTALS, DeniedKeys, TOTALS};
 use crate::mem::Mem;
 use crate::word::index;
 
-/// The positions at which a total may be.
+/// The entries in which a total may be. An entry is a name, or 0 if it is free, and a value.
+/// Entries are never removed, and a total that finds no entry is dropped.
 fn positions(name: u64) -> impl Iterator<Item = usize> {
     let first = index(name % TOTALS as u64);
     (first..first + 64).map(|at| AT_TOTALS + 2 * (at % TOTALS))

@@ -1,7 +1,5 @@
-//! Allocates the memory of a private counter table: zeroed, and resident only as it is used.
-//!
-//! On Linux it comes straight from the kernel, since an allocator may clear what it returns.
-//! Envoy's does, which would make a whole table resident.
+//! Allocates the zeroed memory of a private table. On Linux it comes straight from the kernel,
+//! since an allocator may clear what it returns, as Envoy's does, and so make it all resident.
 
 use std::ptr::NonNull;
 use std::sync::atomic::AtomicU64;

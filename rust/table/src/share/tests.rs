@@ -25,7 +25,7 @@ fn table(spec: SubSpec) -> Table<crate::RawMem> {
 }
 
 /// The start of the first window that is complete for counters first used at `T0`.
-const KNOWN: u64 = T0 + 10 * S;
+const KNOWN: ClusterTime = T0.saturating_add(10 * S);
 
 #[test]
 fn new_counters_admit_nothing_before_their_first_complete_window() {
@@ -48,7 +48,7 @@ fn a_member_admits_its_share_whatever_the_remote_counts() {
         let t = table(strict(43, 4, 3));
         assert_eq!(admits(&t, 0, 7, 1, T0), 0);
         if let Some(total) = heard {
-            t.publish_remote(0, key(7), KNOWN / (10 * S), total, KNOWN);
+            t.publish_remote(0, key(7), KNOWN.as_nanos() / (10 * S), total, KNOWN);
         }
         let admitted = admits(&t, 0, 7, 50, KNOWN);
         let expected = if heard.is_some_and(|total| total >= 40) {

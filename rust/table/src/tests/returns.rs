@@ -26,16 +26,16 @@ fn a_key_that_returns_takes_its_former_row() {
     let table = Table::private(4 << 20, &[fixed(1, 9, S)]).unwrap();
     let mut used = BTreeSet::new();
     for visit in 0..5 {
-        let now_ns = T0 + visit * 10 * S;
+        let now = T0 + visit * 10 * S;
         for k in 0..KEYS {
-            assert_eq!(admits(&table, 0, k, 10, now_ns), 9);
+            assert_eq!(admits(&table, 0, k, 10, now), 9);
         }
         for (line_index, first_tagged) in line_indexes(&table) {
             assert_eq!(first_tagged, Some(line_index), "a stale tag hides a row");
             used.insert(line_index);
         }
-        table.drain_dirty(usize::MAX, now_ns, &mut |_| {});
-        table.scrub(&mut 0, usize::MAX, now_ns + 5 * S, &mut |_| {});
+        table.drain_dirty(usize::MAX, now, &mut |_| {});
+        table.scrub(&mut 0, usize::MAX, now + 5 * S, &mut |_| {});
         assert_eq!(table.stats().live, 0);
     }
     assert_eq!(used.len() as u64, KEYS);

@@ -3,14 +3,14 @@
 #![allow(unreachable_pub, reason = "shared by several test binaries")]
 
 use gabion_admit::{Outcome, Plan};
-use gabion_rule::{Algorithm, CounterIdentity, Key, Mode, RuleIdx, Sliding};
+use gabion_rule::{Algorithm, ClusterTime, CounterIdentity, Key, Mode, RuleIdx, Sliding};
 use gabion_table::{Charge, Mem, SubSpec, Table};
 
 /// One second, ns.
 pub const SECOND_NS: u64 = 1_000_000_000;
 
 /// A moment far from zero, at the start of a bucket of any length used in these tests.
-pub const START_NS: u64 = 1_000_000 * 3_600 * SECOND_NS;
+pub const START: ClusterTime = ClusterTime::from_nanos(1_000_000 * 3_600 * SECOND_NS);
 
 /// A window of `window_ns` in buckets of `bucket_ns`.
 pub fn window(limit: u32, window_ns: u64, bucket_ns: u64, sliding: Sliding) -> Plan {
@@ -94,7 +94,7 @@ pub fn charge(rule: RuleIdx, key: Key, hits: u32) -> Charge {
 }
 
 /// Charges one rule; whether that was allowed.
-pub fn hit<M: Mem>(table: &Table<M>, key: Key, hits: u32, now_ns: u64) -> bool {
+pub fn hit<M: Mem>(table: &Table<M>, key: Key, hits: u32, now: ClusterTime) -> bool {
     let mut charges = [charge(0, key, hits)];
-    table.decide(&mut charges, now_ns).outcome == Outcome::Allowed
+    table.decide(&mut charges, now).outcome == Outcome::Allowed
 }

@@ -14,7 +14,7 @@ fn subject(n: u64) -> Subject {
 }
 
 fn deny(keys: &DeniedKeys, n: u64, at_ms: u64) {
-    keys.record(subject(n), (5, 0), at_ms, || Some(n.to_le_bytes()));
+    keys.record(subject(n), 5, 0, at_ms, || Some(n.to_le_bytes()));
 }
 
 fn is_banned(keys: &DeniedKeys, n: u64, at_ms: u64) -> bool {
@@ -61,7 +61,7 @@ fn threads_lose_no_denial_and_start_one_ban() {
     (0..500).for_each(|n| _ = keys.strike(subject(n), 600, 5, NOW_MS));
     let work = || {
         let begins = |n: &u64| {
-            keys.record(subject(*n), (5, 600), NOW_MS, || Some(b""));
+            keys.record(subject(*n), 5, 600, NOW_MS, || Some(b""));
             matches!(keys.strike(subject(*n), 600, 5, NOW_MS), Struck::Began(_))
         };
         (0..500).filter(begins).count()

@@ -1,18 +1,18 @@
 //! Explores claims under every interleaving: a key never has two live rows, a row never serves two
 //! keys, and a claimer killed at any step blocks no other.
 
-use crate::common::{SECOND_NS, START_NS, key, sub, window};
+use crate::common::{SECOND_NS, START, key, sub, window};
 use crate::explore::Program;
 use crate::explore::table::{
     ADMITTED, DENIED, FAILED_OPEN, Found, KILLED, World, busy, charge_one, heads, killed_at_claim,
     live_rows, one_row_per_key, use_up, with_fault,
 };
 use gabion_admit::Plan;
-use gabion_rule::Sliding;
+use gabion_rule::{ClusterTime, Sliding};
 use gabion_table::{Fault, Geometry};
 
 const LIMIT: u64 = 2;
-const NOW_NS: u64 = START_NS + 5 * SECOND_NS;
+const NOW: ClusterTime = START.saturating_add(5 * SECOND_NS);
 
 /// A window of a minute, so that a claim can become abandoned within it.
 fn minute() -> Plan {
@@ -49,26 +49,26 @@ impl Case {
     }
 
     fn explore(self) -> Found {
-        let name = format!("{} x {} slots, {:?}", self.sets, self.ways, self.workers);
+        let name = format!("{} x {} rows, {:?}", self.sets, self.ways, self.workers);
         let geometry = Geometry {
             ways: self.ways,
             sets: self.sets,
         };
         let mut world = World::new(&name, &[sub(1, minute())], geometry).states(self.states);
         for n in &self.dead {
-            world = world.after_hit(key(*n), NOW_NS - 3_600 * SECOND_NS);
+            world = world.after_hit(key(*n), NOW - 3_600 * SECOND_NS);
         }
         let mut keys = self.workers.clone();
         keys.sort_unstable();
         keys.dedup();
         for n in &keys {
             let count = self.workers.iter().filter(|w| *w == n).count();
-            world = world.hitters(count, key(*n), NOW_NS);
+            world = world.hitters(count, key(*n), NOW);
         }
         if self.scrub {
             let table = world.handle();
             let program = Program::new("scrub").then("scrub", move || {
-                table.scrub(&mut 0, 8, NOW_NS, &mut |_| ());
+                table.scrub(&mut 0, 8, NOW, &mut |_| ());
                 vec![ADMITTED]
             });
             world = world.workers(1, program);
@@ -97,11 +97,11 @@ impl Case {
                     return Err(format!("key {n} denied with {used} used"));
                 }
                 let mut left = 0;
-                // Every slot may hold an unfinished claim; they become available once those are
+                // Every row may hold an unfinished claim; they become available once those are
                 // stale.
                 let now = (rows > view.done.len()).then_some(0);
                 for wait_ns in now.into_iter().chain([10 * SECOND_NS]) {
-                    left += use_up(table, 0, key(*n), NOW_NS + wait_ns)?;
+                    left += use_up(table, 0, key(*n), NOW + wait_ns)?;
                     check_key(*n, used, left, busy(view))?;
                 }
             }
@@ -173,7 +173,7 @@ fn a_scrub_that_frees_dead_rows_takes_none_from_two_claimers() {
     against_a_scrub(&[1, 2], &[1, 2]).holds();
 }
 
-/// A claimer of key 1 stops halfway for longer than a claim may take; workers take its slot, the
+/// A claimer of key 1 stops halfway for longer than a claim may take; workers take its row, the
 /// only one, for key 2; then it goes on.
 fn takeover(workers: usize, preemptions: Option<u32>) -> Found {
     let name = format!("takeover by {workers}");
@@ -181,15 +181,16 @@ fn takeover(workers: usize, preemptions: Option<u32>) -> Found {
     if let Some(most) = preemptions {
         world = world.preemptions(most);
     }
-    let (table, heads) = (world.handle(), heads(&world.table));
+    let table = world.handle();
+    let heads = heads(&world.table);
     let slow = Program::new("slow claimer").then("decide", move || {
-        // It may claim the fresh slot; a second claim would be an eviction.
-        let decide = || charge_one(&table, 0, key(1), 1, NOW_NS);
+        // It may claim the fresh row; a second claim would be an eviction.
+        let decide = || charge_one(&table, 0, key(1), 1, NOW);
         vec![killed_at_claim(&heads, decide).unwrap_or(KILLED)]
     });
     world = world.workers(1, slow);
     world
-        .hitters(workers, key(2), NOW_NS + 3 * SECOND_NS)
+        .hitters(workers, key(2), NOW + 3 * SECOND_NS)
         .states(100_000_000)
         .search(move |table, view| {
             one_row_per_key(table)?;
@@ -209,7 +210,7 @@ fn takeover(workers: usize, preemptions: Option<u32>) -> Found {
                 // It was in time: key 2 came to a full set.
                 return Ok(());
             }
-            let left = use_up(table, 0, key(2), NOW_NS + 30 * SECOND_NS)?;
+            let left = use_up(table, 0, key(2), NOW + 30 * SECOND_NS)?;
             check_key(2, used, left, busy(view))
         })
 }
@@ -231,8 +232,8 @@ fn planted_takeover_keeps_generation_is_found() {
 }
 
 /// Three claimers have too many interleavings: all with a bounded number of interruptions.
-fn three_claimers(slots: usize, workers: &[u64], preemptions: u32) -> Found {
-    let case = Case::new(slots, 1, workers);
+fn three_claimers(rows: usize, workers: &[u64], preemptions: u32) -> Found {
+    let case = Case::new(rows, 1, workers);
     Case {
         states: 100_000_000,
         preemptions: Some(preemptions),

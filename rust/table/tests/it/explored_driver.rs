@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::common::{SECOND_NS, START_NS, fixed, key, strict, sub};
+use crate::common::{SECOND_NS, START, fixed, key, strict, sub};
 use crate::explore::table::{ADMITTED, Found, World, charge_one, live_rows, use_up, with_fault};
 use crate::explore::{Program, View};
-use gabion_rule::Key;
+use gabion_rule::{ClusterTime, Key};
 use gabion_table::{DirtyRow, Fault, Geometry, RowView};
 
-const NOW_NS: u64 = START_NS + 1;
-const EPOCH: u64 = START_NS / SECOND_NS;
+const NOW: ClusterTime = START.saturating_add(1);
+const EPOCH: u64 = START.as_nanos() / SECOND_NS;
 const EPOCH_MASK: u64 = (1 << 22) - 1;
 
 /// Closed bucket and current one of two keys on their way to the driver: a worker rolls the row.
@@ -47,13 +47,13 @@ fn rolled_is_never_lost(workers: &[u64], turns: usize) -> Found {
         &[sub(1, strict(9, 2))],
         Geometry { ways: 1, sets: 1 },
     );
-    let mut world = world.after_hit(key(1), NOW_NS);
+    let mut world = world.after_hit(key(1), NOW);
     let mut program = Program::new("driver");
     for _ in 0..turns {
         let table = world.handle();
         program = program.then("drain", move || {
             let mut seen = Vec::new();
-            table.drain_dirty(8, NOW_NS + SECOND_NS, &mut |row| {
+            table.drain_dirty(8, NOW + SECOND_NS, &mut |row| {
                 let shown = &row.counts[..usize::from(row.n)];
                 seen.extend(
                     shown
@@ -66,7 +66,7 @@ fn rolled_is_never_lost(workers: &[u64], turns: usize) -> Found {
     }
     world = world.workers(1, program);
     for epoch in workers {
-        world = world.hitters(1, key(1), NOW_NS + epoch * SECOND_NS);
+        world = world.hitters(1, key(1), NOW + epoch * SECOND_NS);
     }
     world.search(|table, view| {
         let mut known = seen(view);
@@ -81,7 +81,7 @@ fn rolled_is_never_lost(workers: &[u64], turns: usize) -> Found {
         if !view.all_done() {
             return Ok(());
         }
-        table.drain_dirty(8, NOW_NS + SECOND_NS, &mut |row| {
+        table.drain_dirty(8, NOW + SECOND_NS, &mut |row| {
             for (epoch, hits) in &row.counts[..usize::from(row.n)] {
                 known.insert(*epoch & EPOCH_MASK, u64::from(*hits));
             }
@@ -115,7 +115,7 @@ fn driver(world: &World, turns: usize) -> Program {
         let table = world.handle();
         program = program.then("drain", move || {
             let mut seen = Vec::new();
-            table.drain_dirty(8, NOW_NS, &mut |row| seen.extend([row.key.a, own(&row)]));
+            table.drain_dirty(8, NOW, &mut |row| seen.extend([row.key.a, own(&row)]));
             seen
         });
     }
@@ -137,13 +137,13 @@ fn drain_world(workers: &[u64], before: &[u64], turns: usize) -> World {
     let world = World::new(&name, &[sub(1, fixed(9))], Geometry { ways: 2, sets: 1 });
     let world = world.before(|table| {
         for n in before {
-            assert_eq!(charge_one(table, 0, key(*n), 1, NOW_NS), ADMITTED);
+            assert_eq!(charge_one(table, 0, key(*n), 1, NOW), ADMITTED);
         }
     });
     let driver = driver(&world, turns);
     let mut world = world.workers(1, driver);
     for n in workers {
-        world = world.hitters(1, key(*n), NOW_NS);
+        world = world.hitters(1, key(*n), NOW);
     }
     world
 }
@@ -168,7 +168,7 @@ fn dirty_is_never_lost(world: World) -> Found {
             return Ok(());
         }
         let mut known = seen;
-        table.drain_dirty(8, NOW_NS, &mut |row| {
+        table.drain_dirty(8, NOW, &mut |row| {
             known.insert(row.key.a, own(&row));
         });
         for (k, hits) in &rows {
@@ -205,12 +205,12 @@ fn publishers(mut world: World, epoch: u64, totals: [u64; 2], hits: usize) -> Wo
     for total in totals {
         let table = world.handle();
         let program = Program::new(&format!("publishes {total}")).then("publish", move || {
-            let said = table.publish_remote(0, key(1), epoch, total, NOW_NS);
+            let said = table.publish_remote(0, key(1), epoch, total, NOW);
             vec![said as u64, total]
         });
         world = world.workers(1, program);
     }
-    world.hitters(hits, key(1), NOW_NS)
+    world.hitters(hits, key(1), NOW)
 }
 
 /// Totals that two drivers publish for one key, while a worker reserves on it.
@@ -218,7 +218,7 @@ fn remote_world(totals: [u64; 2], hits: usize) -> Found {
     let k: Key = key(1);
     let name = format!("remote {totals:?} and {hits} hits");
     let world = World::new(&name, &[sub(1, fixed(9))], Geometry { ways: 2, sets: 1 });
-    let world = publishers(world.after_hit(k, NOW_NS), EPOCH, totals, hits);
+    let world = publishers(world.after_hit(k, NOW), EPOCH, totals, hits);
     world.search(move |table, view| {
         let published = view.outcomes[..2]
             .iter()
@@ -229,7 +229,7 @@ fn remote_world(totals: [u64; 2], hits: usize) -> Found {
             .iter()
             .map(|o| o.len() as u64)
             .sum::<u64>();
-        let used = table.read(0, k, NOW_NS).used;
+        let used = table.read(0, k, NOW).used;
         let least = published.unwrap_or(0) + own;
         if used < least {
             return Err(format!("{used} shown, though {least} were there"));
@@ -240,7 +240,7 @@ fn remote_world(totals: [u64; 2], hits: usize) -> Found {
                 "{used} shown, though there were never more than {most}"
             ));
         }
-        let left = use_up(table, 0, k, NOW_NS)?;
+        let left = use_up(table, 0, k, NOW)?;
         if used + left != 9.max(used) {
             return Err(format!("{used} used, {left} left"));
         }

@@ -1,16 +1,16 @@
 //! Every interleaving of workers whose rules compete for the same lines, each killed at every step.
 
-use crate::common::{SECOND_NS, START_NS, fixed, key, strict, sub};
+use crate::common::{SECOND_NS, START, fixed, key, strict, sub};
 use crate::explore::search::Program;
 use crate::explore::table::{
     ADMITTED, Found, TestTable, World, charge_one, hit, live_rows, one_row_per_key, with_fault,
 };
-use gabion_rule::Key;
+use gabion_rule::{ClusterTime, Key};
 use gabion_table::{Fault, Geometry, Mem};
 
 const SHORT: u16 = 0;
 const LONG: u16 = 1;
-const LATER_NS: u64 = START_NS + 60 * SECOND_NS;
+const LATER: ClusterTime = START.saturating_add(60 * SECOND_NS);
 
 /// Three lines. A long row takes lines 0 and 1.
 fn world(name: &str, short_limit: u32) -> World {
@@ -23,11 +23,11 @@ fn key_on(line: u32) -> Key {
     let fits = |k: &Key| {
         let mut fits = false;
         world("search", 9).before(|table| {
-            charge_one(table, SHORT, *k, 1, START_NS);
+            charge_one(table, SHORT, *k, 1, START);
             fits = live_rows(table)[0].row == line;
             table.forget(SHORT, *k);
-            charge_one(table, LONG, key(0), 9, START_NS);
-            fits &= charge_one(table, SHORT, *k, 1, START_NS) != ADMITTED;
+            charge_one(table, LONG, key(0), 9, START);
+            fits &= charge_one(table, SHORT, *k, 1, START) != ADMITTED;
         });
         fits
     };
@@ -52,18 +52,18 @@ fn no_shared_line(table: &TestTable) -> Result<(), String> {
 fn race(short: Key, short_limit: u32, expired: Option<u16>) -> Found {
     let world = world("short against long", short_limit).before(|table| {
         if let Some(rule) = expired {
-            charge_one(table, rule, short, 5, START_NS);
+            charge_one(table, rule, short, 5, START);
         }
     });
     let keys = [(SHORT, short), (LONG, key(0))];
-    let [a, b] = keys.map(|(rule, k)| hit(Program::new("claims"), &world, rule, k, LATER_NS));
+    let [a, b] = keys.map(|(rule, k)| hit(Program::new("claims"), &world, rule, k, LATER));
     world
         .workers(1, a)
         .workers(1, b)
         .search(move |table, view| {
             no_shared_line(table)?;
             for ((rule, k), outcomes) in keys.into_iter().zip(&view.outcomes) {
-                let used = table.read(rule, k, LATER_NS).used;
+                let used = table.read(rule, k, LATER).used;
                 let counted = outcomes
                     .first()
                     .map(|outcome| u64::from(outcome[0] == ADMITTED));
@@ -71,7 +71,7 @@ fn race(short: Key, short_limit: u32, expired: Option<u16>) -> Found {
                     return Err(format!("rule {rule} shows {used} after {outcomes:?}"));
                 }
             }
-            match charge_one(table, LONG, key(100), 1, LATER_NS + 60 * SECOND_NS) {
+            match charge_one(table, LONG, key(100), 1, LATER + 60 * SECOND_NS) {
                 ADMITTED => Ok(()),
                 _ => Err("a killed worker leaked a line".to_owned()),
             }
@@ -93,23 +93,23 @@ fn rows_of_different_lengths_never_share_or_leak_a_line() {
 fn late_write(short: Key, evicted: u16) -> Found {
     let taker = SHORT + LONG - evicted;
     // An epoch whose remote word is in line 1 and is read by both kinds of row.
-    let now_ns = START_NS + 4 * SECOND_NS;
+    let now = START + 4 * SECOND_NS;
     let world = world("a late write", 9).before(|table| {
-        charge_one(table, evicted, short, 2, now_ns);
+        charge_one(table, evicted, short, 2, now);
         set_held(table, evicted, 9);
     });
     let table = world.handle();
     let driver = Program::new("driver").then("publish", move || {
-        table.publish_remote(evicted, short, now_ns / SECOND_NS, 5, now_ns);
+        table.publish_remote(evicted, short, now.as_nanos() / SECOND_NS, 5, now);
         vec![]
     });
-    let claims = hit(Program::new("evicts"), &world, taker, short, now_ns);
+    let claims = hit(Program::new("evicts"), &world, taker, short, now);
     world
         .workers(1, driver)
         .workers(1, claims)
         .search(move |table, view| {
             no_shared_line(table)?;
-            match table.read(taker, short, now_ns).used {
+            match table.read(taker, short, now).used {
                 0 if view.all_done() => Err("the larger rule kept its row".to_owned()),
                 0 | 1 => Ok(()),
                 used => Err(format!("another rule's count: {used}")),
@@ -130,14 +130,14 @@ fn flood() -> Found {
     let rules = [sub(1, fixed(1)), sub(2, fixed(1))];
     let world = World::new("a flood", &rules, Geometry { ways: 1, sets: 1 }).before(|table| {
         for rule in 0..2 {
-            charge_one(table, rule, key(0), 1, START_NS);
+            charge_one(table, rule, key(0), 1, START);
             set_held(table, rule, 1);
         }
     });
-    let [a, b] = [1, 2].map(|n| hit(Program::new("floods"), &world, 0, key(n), START_NS));
+    let [a, b] = [1, 2].map(|n| hit(Program::new("floods"), &world, 0, key(n), START));
     // The two may evict each other many times over, so their interruptions are bounded.
     let world = world.workers(1, a).workers(1, b).preemptions(4);
-    world.search(|table, _| match table.read(1, key(0), START_NS).remaining {
+    world.search(|table, _| match table.read(1, key(0), START).remaining {
         0 => one_row_per_key(table),
         _ => Err("an exhausted key was freed".to_owned()),
     })

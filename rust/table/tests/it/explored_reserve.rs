@@ -1,17 +1,17 @@
 //! Explores charges to an existing row under every interleaving. No window ever exceeds its limit,
 //! and nothing that fits is denied, whichever worker is killed.
 
-use crate::common::{SECOND_NS, START_NS, key, sub, window};
+use crate::common::{SECOND_NS, START, key, sub, window};
 use crate::explore::Program;
 use crate::explore::table::{
     ADMITTED, DENIED, Found, Ledger, World, busy, charge_one, charged_epoch, one_row_per_key,
     use_up, with_fault,
 };
-use gabion_rule::Sliding;
+use gabion_rule::{ClusterTime, Sliding};
 use gabion_table::{Fault, Geometry};
 
 /// The epoch that the tests count from.
-const FIRST: u64 = START_NS / BUCKET_NS;
+const FIRST: u64 = START.as_nanos() / BUCKET_NS;
 /// Long enough that workers' clocks differ by whole buckets, short enough that this happens.
 const BUCKET_NS: u64 = SECOND_NS / 10;
 const EPOCH_MASK: u64 = (1 << 22) - 1;
@@ -31,8 +31,8 @@ struct Case<'a> {
 }
 
 impl Case<'_> {
-    fn now_ns(&self, relative: u64) -> u64 {
-        (self.first + relative) * BUCKET_NS + 1
+    fn time_in(&self, relative: u64) -> ClusterTime {
+        ClusterTime::from_nanos((self.first + relative) * BUCKET_NS + 1)
     }
 
     fn ledger(&self) -> Ledger {
@@ -56,7 +56,7 @@ impl Case<'_> {
         world = world.before(|table| {
             for (epoch, hits) in self.before {
                 for _ in 0..*hits {
-                    assert_eq!(charge_one(table, 0, k, 1, self.now_ns(*epoch)), ADMITTED);
+                    assert_eq!(charge_one(table, 0, k, 1, self.time_in(*epoch)), ADMITTED);
                 }
             }
         });
@@ -66,9 +66,11 @@ impl Case<'_> {
             for epoch in *epochs {
                 last = last.max(*epoch);
                 let table = world.handle();
-                let (now_ns, first, epoch) = (self.now_ns(*epoch), self.first, *epoch);
+                let now = self.time_in(*epoch);
+                let first = self.first;
+                let epoch = *epoch;
                 program = program.then("decide", move || {
-                    let code = charge_one(&table, 0, k, 1, now_ns);
+                    let code = charge_one(&table, 0, k, 1, now);
                     let charged = charged_epoch(&table).unwrap_or(0);
                     let relative = charged.wrapping_sub(first) & EPOCH_MASK;
                     vec![code, if code == ADMITTED { relative } else { epoch }]
@@ -76,7 +78,8 @@ impl Case<'_> {
             }
             world = world.workers(1, program);
         }
-        let (ledger, end_ns) = (self.ledger(), self.now_ns(last));
+        let ledger = self.ledger();
+        let end = self.time_in(last);
         world.search(move |table, view| {
             ledger.within_limit(view)?;
             one_row_per_key(table)?;
@@ -90,7 +93,7 @@ impl Case<'_> {
             }
             // What is left is what the survivors can still use: no more, no less.
             let used = ledger.window(&ledger.admitted(view), last);
-            let left = use_up(table, 0, k, end_ns)?;
+            let left = use_up(table, 0, k, end)?;
             if used + left > ledger.limit {
                 return Err(format!(
                     "{used} used and {left} more admitted of {}",

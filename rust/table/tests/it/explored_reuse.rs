@@ -1,13 +1,13 @@
 //! Explores the reuse of a row while a slow worker, driver or reader still refers to the old key.
 //! The new key inherits nothing, is never denied for the old key's hits, and keeps its own.
 
-use crate::common::{SECOND_NS, START_NS, key, sub, window};
+use crate::common::{SECOND_NS, START, key, sub, window};
 use crate::explore::Program;
 use crate::explore::table::{
     ADMITTED, DENIED, Found, KILLED, World, busy, charge_one, heads, killed_at_claim,
     one_row_per_key, use_up, with_fault,
 };
-use gabion_rule::{Key, Sliding};
+use gabion_rule::{ClusterTime, Key, Sliding};
 use gabion_table::{Fault, Geometry};
 
 const LIMIT: u64 = 2;
@@ -18,7 +18,7 @@ const OLD: u64 = 1;
 /// What the second key counts.
 const NEW: u64 = 2;
 
-const ONE_SLOT: Geometry = Geometry { ways: 1, sets: 1 };
+const ONE_ROW: Geometry = Geometry { ways: 1, sets: 1 };
 
 /// Which party is slow.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,13 +56,13 @@ impl Case {
         }
     }
 
-    fn old_ns(&self) -> u64 {
-        START_NS + 1
+    fn old_time(&self) -> ClusterTime {
+        START + 1
     }
 
     /// The old key's counts are over by now.
-    fn new_ns(&self) -> u64 {
-        self.old_ns() + (self.closed + 3) * BUCKET_NS
+    fn new_time(&self) -> ClusterTime {
+        self.old_time() + (self.closed + 3) * BUCKET_NS
     }
 
     fn plan(&self) -> gabion_admit::Plan {
@@ -75,21 +75,23 @@ impl Case {
 
     fn slow_program(&self, world: &World) -> Program {
         let table = world.handle();
-        let (old_ns, slow) = (self.old_ns(), self.slow);
-        let (epoch, heads) = (old_ns / BUCKET_NS, heads(&table));
+        let old_time = self.old_time();
+        let slow = self.slow;
+        let epoch = old_time.as_nanos() / BUCKET_NS;
+        let heads = heads(&table);
         Program::new("slow").then("slow one", move || match slow {
             // After losing its row it would claim another, which other searches cover.
             Slow::Worker => {
-                let decide = || charge_one(&table, 0, key(OLD), 1, old_ns + BUCKET_NS);
+                let decide = || charge_one(&table, 0, key(OLD), 1, old_time + BUCKET_NS);
                 vec![killed_at_claim(&heads, decide).unwrap_or(KILLED), OLD]
             }
             Slow::Driver => vec![
-                table.publish_remote(0, key(OLD), epoch, 2, old_ns) as u64,
+                table.publish_remote(0, key(OLD), epoch, 2, old_time) as u64,
                 0,
             ],
-            Slow::Reader => vec![table.read(0, key(OLD), old_ns).used, 0],
+            Slow::Reader => vec![table.read(0, key(OLD), old_time).used, 0],
             Slow::Scrub => {
-                table.scrub(&mut 0, 4, old_ns, &mut |_| ());
+                table.scrub(&mut 0, 4, old_time, &mut |_| ());
                 vec![0, 0]
             }
         })
@@ -100,19 +102,19 @@ impl Case {
             "closed {} old hits {} generation {}",
             self.closed, self.old_hits, self.generation
         );
-        let mut world = World::new(&name, &[sub(1, self.plan())], ONE_SLOT);
+        let mut world = World::new(&name, &[sub(1, self.plan())], ONE_ROW);
         world = world.before(|table| {
             table.set_generation(0, 0, self.generation);
             for _ in 0..self.old_hits {
-                assert_eq!(charge_one(table, 0, key(OLD), 1, self.old_ns()), ADMITTED);
+                assert_eq!(charge_one(table, 0, key(OLD), 1, self.old_time()), ADMITTED);
             }
         });
         let slow = self.slow_program(&world);
         world = world.workers(1, slow);
         let table = world.handle();
-        let new_ns = self.new_ns();
+        let new_time = self.new_time();
         let program = Program::new("new key").then("decide", move || {
-            vec![charge_one(&table, 0, key(NEW), 1, new_ns), NEW]
+            vec![charge_one(&table, 0, key(NEW), 1, new_time), NEW]
         });
         world = world.workers(self.hits, program).states(200_000_000);
         world.search(move |table, view| {
@@ -121,12 +123,13 @@ impl Case {
                 let all = view.outcomes[1..].iter().flat_map(|o| o.iter());
                 all.filter(|o| key(o[1]) == k && o[0] == code).count() as u64
             };
-            let (used, denied) = (of(key(NEW), ADMITTED), of(key(NEW), DENIED));
+            let used = of(key(NEW), ADMITTED);
+            let denied = of(key(NEW), DENIED);
             if denied > 0 && used + busy(view) < LIMIT {
                 return Err(format!("the new key is denied with {used} used"));
             }
-            // There is one slot: a claim left half-made is in the way until it is stale.
-            let Ok(left) = use_up(table, 0, key(NEW), new_ns + 1) else {
+            // There is one row: a claim left half-made is in the way until it is stale.
+            let Ok(left) = use_up(table, 0, key(NEW), new_time + 1) else {
                 return match busy(view) {
                     0 => Err("the new key has no row though there is room".to_owned()),
                     _ => Ok(()),
@@ -205,16 +208,17 @@ fn planted_claim_keeps_generation_is_found() {
 /// bucket to the same ring word.
 fn ring_against_reuse() -> Found {
     let case = Case::new(1, Slow::Worker, 1);
-    let world = World::new("ring against reuse", &[sub(1, case.plan())], ONE_SLOT);
-    let mut world = world.after_hit(key(OLD), case.old_ns());
+    let world = World::new("ring against reuse", &[sub(1, case.plan())], ONE_ROW);
+    let mut world = world.after_hit(key(OLD), case.old_time());
     let slow = case.slow_program(&world);
     world = world.workers(1, slow);
     let mut program = Program::new("new key");
     // From two buckets on the old key counts no more.
     for later in [2, 3] {
-        let (table, now_ns) = (world.handle(), case.old_ns() + later * BUCKET_NS);
+        let table = world.handle();
+        let now = case.old_time() + later * BUCKET_NS;
         program = program.then("decide", move || {
-            vec![charge_one(&table, 0, key(NEW), 1, now_ns)]
+            vec![charge_one(&table, 0, key(NEW), 1, now)]
         });
     }
     world.workers(1, program).search(move |table, view| {
@@ -222,7 +226,7 @@ fn ring_against_reuse() -> Found {
         if !view.done[1] {
             return Ok(());
         }
-        let left = use_up(table, 0, key(NEW), case.old_ns() + 3 * BUCKET_NS)?;
+        let left = use_up(table, 0, key(NEW), case.old_time() + 3 * BUCKET_NS)?;
         match used + left {
             LIMIT => Ok(()),
             all => Err(format!(
@@ -246,30 +250,29 @@ fn planted_ring_skips_generation_is_found() {
 /// the row (its members' clocks are a bucket ahead).
 fn remote_against_reuse() -> Found {
     let case = Case::new(1, Slow::Driver, 1);
-    let world = World::new("remote against reuse", &[sub(1, case.plan())], ONE_SLOT);
-    let mut world = world.after_hit(key(OLD), case.old_ns());
-    let (table, at_ns) = (world.handle(), case.old_ns() + BUCKET_NS);
-    let epoch = at_ns / BUCKET_NS + 1;
+    let world = World::new("remote against reuse", &[sub(1, case.plan())], ONE_ROW);
+    let mut world = world.after_hit(key(OLD), case.old_time());
+    let table = world.handle();
+    let at = case.old_time() + BUCKET_NS;
+    let epoch = at.as_nanos() / BUCKET_NS + 1;
     let slow = Program::new("slow driver").then("publish", move || {
-        vec![table.publish_remote(0, key(OLD), epoch, 2, at_ns) as u64]
+        vec![table.publish_remote(0, key(OLD), epoch, 2, at) as u64]
     });
     world = world.workers(1, slow);
-    let now_ns = case.old_ns() + 2 * BUCKET_NS;
-    world
-        .hitters(1, key(NEW), now_ns)
-        .search(move |table, view| {
-            let codes: Vec<u64> = view.outcomes[1].iter().map(|o| o[0]).collect();
-            if codes.contains(&DENIED) {
-                return Err("the new key is denied for a stranger's hits".to_owned());
-            }
-            if !view.done[1] {
-                return Ok(());
-            }
-            match table.read(0, key(NEW), now_ns).used {
-                1 => Ok(()),
-                used => Err(format!("the new key shows {used} hits of its 1")),
-            }
-        })
+    let now = case.old_time() + 2 * BUCKET_NS;
+    world.hitters(1, key(NEW), now).search(move |table, view| {
+        let codes: Vec<u64> = view.outcomes[1].iter().map(|o| o[0]).collect();
+        if codes.contains(&DENIED) {
+            return Err("the new key is denied for a stranger's hits".to_owned());
+        }
+        if !view.done[1] {
+            return Ok(());
+        }
+        match table.read(0, key(NEW), now).used {
+            1 => Ok(()),
+            used => Err(format!("the new key shows {used} hits of its 1")),
+        }
+    })
 }
 
 #[test]
@@ -286,19 +289,20 @@ fn planted_remote_skips_generation_is_found() {
 /// while a slow worker of the old key sums.
 fn rejection_against_reuse() -> Found {
     let case = Case::new(0, Slow::Worker, 1);
-    let now_ns = case.old_ns();
-    let world = World::new("rejection against reuse", &[sub(1, case.plan())], ONE_SLOT);
-    let mut world = world.after_hit(key(OLD), now_ns);
-    let (table, heads) = (world.handle(), heads(&world.table));
+    let now = case.old_time();
+    let world = World::new("rejection against reuse", &[sub(1, case.plan())], ONE_ROW);
+    let mut world = world.after_hit(key(OLD), now);
+    let table = world.handle();
+    let heads = heads(&world.table);
     let slow = Program::new("slow").then("decide", move || {
-        let decide = || charge_one(&table, 0, key(OLD), 1, now_ns);
+        let decide = || charge_one(&table, 0, key(OLD), 1, now);
         vec![killed_at_claim(&heads, decide).unwrap_or(KILLED)]
     });
     world = world.workers(1, slow);
     let table = world.handle();
     let driver = Program::new("driver").then("publish or claim", move || {
-        let epoch = now_ns / BUCKET_NS;
-        vec![table.publish_remote_or_claim(0, key(NEW), epoch, 2, now_ns) as u64]
+        let epoch = now.as_nanos() / BUCKET_NS;
+        vec![table.publish_remote_or_claim(0, key(NEW), epoch, 2, now) as u64]
     });
     world.workers(1, driver).search(|_, view| {
         if view.outcomes[0].iter().any(|o| o[0] == DENIED) {

@@ -1,15 +1,15 @@
 //! Several rules in one decision, and token buckets, under every interleaving.
 
-use crate::common::{SECOND_NS, START_NS, bucket, fixed, key, sub};
+use crate::common::{SECOND_NS, START, bucket, fixed, key, sub};
 use crate::explore::Program;
 use crate::explore::table::{
     ADMITTED, DENIED, FAILED_OPEN, Found, World, busy, use_up, with_fault,
 };
 use gabion_admit::{Outcome, Plan};
-use gabion_rule::Mode;
+use gabion_rule::{ClusterTime, Mode};
 use gabion_table::{Charge, Fault, Geometry, Publish};
 
-const NOW_NS: u64 = START_NS + 1;
+const NOW: ClusterTime = START.saturating_add(1);
 
 /// Workers that charge two rules at once; outcome: code, phantom hits.
 struct Case {
@@ -29,10 +29,10 @@ fn with_rows(world: World, plans: [Plan; 2]) -> World {
             if plan.as_bucket().is_some() {
                 // Only a hit or a debt gives a bucket its row.
                 let mut first = [Charge::new(rule, key(1), 1, Mode::Enforce, 0)];
-                assert!(!table.denies(&mut first, NOW_NS));
+                assert!(!table.denies(&mut first, NOW));
             } else {
-                let epoch = plan.epoch_of(NOW_NS);
-                let said = table.publish_remote_or_claim(rule, key(1), epoch, 0, NOW_NS);
+                let epoch = plan.epoch_of(NOW);
+                let said = table.publish_remote_or_claim(rule, key(1), epoch, 0, NOW);
                 assert_ne!(said, Publish::Stale);
             }
         }
@@ -56,7 +56,7 @@ impl Case {
         let program = Program::new("decides").then("decide", move || {
             let mut charges =
                 [0u8, 1].map(|rule| Charge::new(rule.into(), key(1), hits, Mode::Enforce, rule));
-            let decision = table.decide(&mut charges, NOW_NS);
+            let decision = table.decide(&mut charges, NOW);
             let open = charges.iter().any(|c| c.fail_open.is_some());
             let code = match decision.outcome {
                 Outcome::Denied => DENIED,
@@ -81,7 +81,7 @@ impl Case {
             let mut charged = 0;
             for rule in 0..2u16 {
                 let limit = limits[usize::from(rule)];
-                let left = use_up(table, rule, key(1), NOW_NS)?;
+                let left = use_up(table, rule, key(1), NOW)?;
                 if admitted + left > limit {
                     return Err(format!(
                         "rule {rule}: {admitted} used, {left} left of {limit}"

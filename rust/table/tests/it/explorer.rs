@@ -12,16 +12,16 @@ const LIVE: u64 = 2 << 8;
 enum Claim {
     /// Publishes the row at once.
     Naive,
-    /// Pending, rescan, lowest slot wins; but a rival that could not be removed is forgotten.
+    /// Pending, rescan, lowest row wins; but a rival that could not be removed is forgotten.
     Careless,
     /// The same, and a rival that could not be removed is looked at again.
     Right,
 }
 
-/// Claims one key in one of `slots` and takes one of one permits. Returns whether it got it.
-fn claim_and_reserve(mem: ExploreMem, me: u64, slots: usize, first: usize, how: Claim) -> u64 {
+/// Claims one key in one of `rows` and takes one of one permits. Returns whether it got it.
+fn claim_and_reserve(mem: ExploreMem, me: u64, rows: usize, first: usize, how: Claim) -> u64 {
     loop {
-        let seen = (0..slots)
+        let seen = (0..rows)
             .map(|i| (i, mem.load(i)))
             .find(|(_, v)| *v & !0xff != 0);
         match seen {
@@ -34,10 +34,10 @@ fn claim_and_reserve(mem: ExploreMem, me: u64, slots: usize, first: usize, how: 
                     return 1;
                 }
             }
-            Some((i, v)) => settle(mem, i, v, slots, how),
+            Some((i, v)) => settle(mem, i, v, rows, how),
             None => {
-                for turn in 0..slots {
-                    let i = (first + turn) % slots;
+                for turn in 0..rows {
+                    let i = (first + turn) % rows;
                     let value = if how == Claim::Naive {
                         LIVE
                     } else {
@@ -45,7 +45,7 @@ fn claim_and_reserve(mem: ExploreMem, me: u64, slots: usize, first: usize, how: 
                     };
                     if mem.cas(i, 0, value).is_ok() {
                         if how != Claim::Naive {
-                            settle(mem, i, value, slots, how);
+                            settle(mem, i, value, rows, how);
                         }
                         break;
                     }
@@ -55,9 +55,9 @@ fn claim_and_reserve(mem: ExploreMem, me: u64, slots: usize, first: usize, how: 
     }
 }
 
-/// Completes or withdraws the pending claim `value` in slot `at`, whoever made it.
-fn settle(mem: ExploreMem, at: usize, value: u64, slots: usize, how: Claim) {
-    for i in (0..slots).filter(|i| *i != at) {
+/// Completes or withdraws the pending claim `value` in row `at`, whoever made it.
+fn settle(mem: ExploreMem, at: usize, value: u64, rows: usize, how: Claim) {
+    for i in (0..rows).filter(|i| *i != at) {
         loop {
             let other = mem.load(i);
             if other == 0 {
@@ -75,9 +75,9 @@ fn settle(mem: ExploreMem, at: usize, value: u64, slots: usize, how: Claim) {
     let _ = mem.cas(at, value, LIVE);
 }
 
-/// No two live slots, no more than one permit handed out.
-fn one_live_row(mem: ExploreMem, slots: usize, view: &View<'_>) -> Result<(), String> {
-    let live = (0..slots).filter(|i| mem.load(*i) & !0xff == LIVE).count();
+/// No two live rows, no more than one permit handed out.
+fn one_live_row(mem: ExploreMem, rows: usize, view: &View<'_>) -> Result<(), String> {
+    let live = (0..rows).filter(|i| mem.load(*i) & !0xff == LIVE).count();
     if live > 1 {
         return Err(format!("{live} live rows for one key"));
     }
@@ -96,25 +96,25 @@ fn one_live_row(mem: ExploreMem, slots: usize, view: &View<'_>) -> Result<(), St
     Ok(())
 }
 
-fn claims(slots: usize, workers: usize, how: Claim, reduce: bool) -> Result<Report, Violation> {
-    let mem = ExploreMem { words: slots };
+fn claims(rows: usize, workers: usize, how: Claim, reduce: bool) -> Result<Report, Violation> {
+    let mem = ExploreMem { words: rows };
     let programs = (0..workers)
         .map(|w| {
             Program::new("claimer").then("claim", move || {
-                vec![claim_and_reserve(mem, w as u64, slots, w % slots, how)]
+                vec![claim_and_reserve(mem, w as u64, rows, w % rows, how)]
             })
         })
         .collect();
-    let check = |view: &View<'_>| one_live_row(mem, slots, view);
-    let search = Search::new(slots, programs, (0..workers).collect(), check);
+    let check = |view: &View<'_>| one_live_row(mem, rows, view);
+    let search = Search::new(rows, programs, (0..workers).collect(), check);
     Search { reduce, ..search }.run()
 }
 
 #[test]
 fn a_naive_claim_is_found_to_make_two_rows() {
-    for (workers, slots) in [(2, 2), (3, 2), (3, 3)] {
+    for (workers, rows) in [(2, 2), (3, 2), (3, 3)] {
         let violation =
-            claims(slots, workers, Claim::Naive, true).expect_err("the naive claim is broken");
+            claims(rows, workers, Claim::Naive, true).expect_err("the naive claim is broken");
         assert!(violation.what.contains("live rows"), "{violation:?}");
         assert!(violation.trace.contains("CAS  word"), "{violation:?}");
     }
@@ -128,20 +128,19 @@ fn a_careless_removal_of_a_rival_is_found_to_make_two_rows() {
 
 #[test]
 fn a_pending_claim_with_rescan_makes_one_row() {
-    for (workers, slots) in [(2, 2), (2, 3), (3, 2), (3, 3)] {
-        let report =
-            claims(slots, workers, Claim::Right, true).expect("the pending claim is right");
-        println!("toy claim, {workers} workers, {slots} slots: {report:?}");
+    for (workers, rows) in [(2, 2), (2, 3), (3, 2), (3, 3)] {
+        let report = claims(rows, workers, Claim::Right, true).expect("the pending claim is right");
+        println!("toy claim, {workers} workers, {rows} rows: {report:?}");
         assert!(report.states > 50, "{report:?}");
     }
 }
 
 #[test]
 fn the_reduction_loses_no_violation_and_no_end() {
-    for (workers, slots) in [(2, 2), (2, 3), (3, 2)] {
-        assert!(claims(slots, workers, Claim::Naive, false).is_err());
-        let all = claims(slots, workers, Claim::Right, false).expect("right");
-        let reduced = claims(slots, workers, Claim::Right, true).expect("right");
+    for (workers, rows) in [(2, 2), (2, 3), (3, 2)] {
+        assert!(claims(rows, workers, Claim::Naive, false).is_err());
+        let all = claims(rows, workers, Claim::Right, false).expect("right");
+        let reduced = claims(rows, workers, Claim::Right, true).expect("right");
         assert_eq!(all.ends, reduced.ends);
         assert!(reduced.states <= all.states);
     }

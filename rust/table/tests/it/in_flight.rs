@@ -26,7 +26,8 @@ fn want(key: u64, weight: u32, room: u64) -> Want {
 // spec: slt-2, slt-3
 #[test]
 fn weights_equal_those_of_a_map() {
-    let (table, mut random) = (table(), Random(1));
+    let table = table();
+    let mut random = Random(1);
     let (mut model, mut held) = (BTreeMap::<u64, InUse>::new(), Vec::<(u64, Slot)>::new());
     for _ in 0..100_000 {
         let key = random.below(1_500);
@@ -44,7 +45,8 @@ fn weights_equal_those_of_a_map() {
                 model.entry(key).or_default().remote = weight;
             }
             _ => {
-                let (weight, in_use) = (1 + random.below(4), model.entry(key).or_default());
+                let weight = 1 + random.below(4);
+                let in_use = model.entry(key).or_default();
                 match table.take(&want(key, weight.try_into().unwrap(), 6)) {
                     Ok((slot, before)) => {
                         assert_eq!((before, in_use.own + weight <= 6), (*in_use, true));

@@ -3,9 +3,9 @@
 
 use std::collections::HashMap;
 
-use crate::common::{SECOND_NS, START_NS, bucket, charge, key, sub, window};
+use crate::common::{SECOND_NS, START, bucket, charge, key, sub, window};
 use gabion_admit::{Outcome, Plan};
-use gabion_rule::Sliding;
+use gabion_rule::{ClusterTime, Sliding};
 use gabion_table::{Publish, RawMem, Table};
 use proptest::prelude::*;
 
@@ -73,8 +73,9 @@ impl WindowOracle {
         buckets - u64::from(self.sliding == Sliding::Live)
     }
 
-    fn used(&self, key: u64, now_ns: u64) -> u64 {
-        let (epoch, into) = (now_ns / self.bucket_ns, now_ns % self.bucket_ns);
+    fn used(&self, key: u64, now: ClusterTime) -> u64 {
+        let epoch = now.as_nanos() / self.bucket_ns;
+        let into = now.as_nanos() % self.bucket_ns;
         let closed = self.closed();
         (0..=closed)
             .map(|age| {
@@ -99,15 +100,15 @@ impl WindowOracle {
             self.sliding,
         );
         let table = a_table(plan);
-        let mut now_ns = START_NS + 12_345;
+        let mut now = START + 12_345;
         let mut cursor = 0;
         for event in events {
-            let epoch = now_ns / self.bucket_ns;
+            let epoch = now.as_nanos() / self.bucket_ns;
             match *event {
-                Event::Wait { parts } => now_ns += parts * self.bucket_ns / 64,
-                Event::Hit { key: n, hits } => self.hit(&table, n, hits, now_ns)?,
+                Event::Wait { parts } => now += parts * self.bucket_ns / 64,
+                Event::Hit { key: n, hits } => self.hit(&table, n, hits, now)?,
                 Event::Remote { key: n, age, total } => {
-                    let said = table.publish_remote_or_claim(0, key(n), epoch - age, total, now_ns);
+                    let said = table.publish_remote_or_claim(0, key(n), epoch - age, total, now);
                     let remote = &mut self.counts.at(n, epoch - age).1;
                     let raised = total > *remote;
                     *remote = total.max(*remote);
@@ -115,14 +116,14 @@ impl WindowOracle {
                         prop_assert_eq!(said, Publish::Published, "{:?}", event);
                     }
                 }
-                Event::Scrub { rows } => table.scrub(&mut cursor, rows, now_ns, &mut |_| ()),
+                Event::Scrub { rows } => table.scrub(&mut cursor, rows, now, &mut |_| ()),
                 Event::Drain => {
-                    self.drain(&table, now_ns)?;
+                    self.drain(&table, now)?;
                 }
             }
             for n in 0..KEYS {
-                let reading = table.read(0, key(n), now_ns);
-                let used = self.used(n, now_ns);
+                let reading = table.read(0, key(n), now);
+                let used = self.used(n, now);
                 prop_assert_eq!(reading.used, used, "key {} after {:?}", n, event);
                 prop_assert_eq!(
                     u64::from(reading.remaining),
@@ -138,12 +139,12 @@ impl WindowOracle {
         table: &Table<RawMem>,
         n: u64,
         hits: u32,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Result<(), TestCaseError> {
         let mut charges = [charge(0, key(n), hits)];
-        let outcome = table.decide(&mut charges, now_ns).outcome;
+        let outcome = table.decide(&mut charges, now).outcome;
         let verdict = charges[0].verdict;
-        let used = self.used(n, now_ns);
+        let used = self.used(n, now);
         let fits = used + u64::from(hits) <= self.limit;
         // A charge of 0 hits only reads: it is denied when the count already exceeds the limit.
         let expected = if fits {
@@ -154,18 +155,18 @@ impl WindowOracle {
         prop_assert_eq!(outcome, expected, "key {} hits {} used {}", n, hits, used);
         prop_assert_eq!(verdict.outcome, expected);
         if outcome == Outcome::Allowed {
-            self.counts.at(n, now_ns / self.bucket_ns).0 += u64::from(hits);
+            self.counts.at(n, now.as_nanos() / self.bucket_ns).0 += u64::from(hits);
         } else {
             prop_assert!(verdict.retry_after_ns >= 1);
         }
-        prop_assert_eq!(verdict.reading.used, self.used(n, now_ns));
+        prop_assert_eq!(verdict.reading.used, self.used(n, now));
         Ok(())
     }
 
     /// Every local count that the driver sees is the whole count of that epoch.
-    fn drain(&mut self, table: &Table<RawMem>, now_ns: u64) -> Result<(), TestCaseError> {
+    fn drain(&mut self, table: &Table<RawMem>, now: ClusterTime) -> Result<(), TestCaseError> {
         let mut rows = Vec::new();
-        table.drain_dirty(1_000, now_ns, &mut |row| rows.push(row));
+        table.drain_dirty(1_000, now, &mut |row| rows.push(row));
         for row in rows {
             let n = (0..KEYS)
                 .find(|n| key(*n) == row.key)
@@ -255,21 +256,22 @@ proptest! {
 /// the table may round either way, so close calls follow the table.
 fn token_bucket(hits: u64, per_ns: u64, burst: u32, steps: &[(u64, u32, u64)]) -> TestCaseResult {
     let table = a_table(bucket(hits, per_ns, burst));
-    let (rate, per) = (u128::from(hits), u128::from(per_ns));
+    let rate = u128::from(hits);
+    let per = u128::from(per_ns);
     let mut arrival: HashMap<u64, u128> = HashMap::new();
-    let mut now_ns = START_NS + 777;
+    let mut now = START + 777;
     for &(n, want, wait_parts) in steps {
         // Waits in hundredths of the time one hit takes, some long.
         let wait = per * u128::from(wait_parts.saturating_sub(100)) / rate / 50;
-        now_ns += u64::try_from(wait).expect("a short wait");
-        let now = u128::from(now_ns) * rate;
-        let tat = arrival.get(&n).copied().unwrap_or(0).max(now);
+        now += u64::try_from(wait).expect("a short wait");
+        let scaled_now = u128::from(now.as_nanos()) * rate;
+        let tat = arrival.get(&n).copied().unwrap_or(0).max(scaled_now);
         let after = tat + per * u128::from(want);
-        let edge = now + per * u128::from(burst);
+        let edge = scaled_now + per * u128::from(burst);
         let close = after.abs_diff(edge) <= per / 512 + 2 * rate;
         let outcome = {
             let mut charges = [charge(0, key(n), want)];
-            table.decide(&mut charges, now_ns).outcome
+            table.decide(&mut charges, now).outcome
         };
         if !close && want > 0 {
             let expected = if after <= edge {
@@ -277,7 +279,7 @@ fn token_bucket(hits: u64, per_ns: u64, burst: u32, steps: &[(u64, u32, u64)]) -
             } else {
                 Outcome::Denied
             };
-            prop_assert_eq!(outcome, expected, "key {} hits {} at {}", n, want, now_ns);
+            prop_assert_eq!(outcome, expected, "key {} hits {} at {:?}", n, want, now);
         }
         if outcome == Outcome::Allowed && want > 0 {
             arrival.insert(n, after);

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::common::{SECOND_NS, START_NS, fixed, key, strict, sub};
+use crate::common::{SECOND_NS, START, fixed, key, strict, sub};
 use gabion_admit::Outcome;
-use gabion_rule::Mode;
+use gabion_rule::{ClusterTime, Mode};
 use gabion_table::{Charge, RawMem, Table};
 use proptest::prelude::*;
 
@@ -42,8 +42,13 @@ impl Oracle {
         self.used(rule, n, epoch) + hits <= u64::from(LIMITS[usize::from(rule)])
     }
 
-    fn check(&mut self, table: &Table<RawMem>, request: &Request, now_ns: u64) -> TestCaseResult {
-        let epoch = now_ns / SECOND_NS;
+    fn check(
+        &mut self,
+        table: &Table<RawMem>,
+        request: &Request,
+        now: ClusterTime,
+    ) -> TestCaseResult {
+        let epoch = now.as_nanos() / SECOND_NS;
         let mut merged: BTreeMap<(u16, u64), u64> = BTreeMap::new();
         let mut charges = Vec::new();
         for (tag, (rule, n, hits)) in (0u8..).zip(&request.0) {
@@ -61,7 +66,7 @@ impl Oracle {
             .keys()
             .any(|(r, n)| MODES[usize::from(*r)] == Mode::Enforce && over(*r, *n));
 
-        let decision = table.decide(&mut charges, now_ns);
+        let decision = table.decide(&mut charges, now);
         prop_assert_eq!(decision.outcome == Outcome::Denied, denied, "{:?}", request);
         prop_assert_eq!(decision.phantom_hits, 0);
         let mut longest = 0;
@@ -93,7 +98,7 @@ impl Oracle {
         }
         for rule in 0..3 {
             for n in 0..KEYS {
-                let reading = table.read(rule, key(n), now_ns);
+                let reading = table.read(rule, key(n), now);
                 prop_assert_eq!(
                     reading.used,
                     self.used(rule, n, epoch),
@@ -122,10 +127,10 @@ proptest! {
         let rules = [sub(1, plans[0]), sub(2, plans[1]), sub(3, plans[2])];
         let table = Table::private(64 << 10, &rules).expect("room for nine keys");
         let mut oracle = Oracle::default();
-        let mut now_ns = START_NS;
+        let mut now = START;
         for request in &requests {
-            now_ns += request.1 * SECOND_NS / 10;
-            oracle.check(&table, request, now_ns)?;
+            now += request.1 * SECOND_NS / 10;
+            oracle.check(&table, request, now)?;
         }
     }
 }

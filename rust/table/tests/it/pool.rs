@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::common::{Random, SECOND_NS, START_NS, bucket, charge, fixed, key, strict, sub};
+use crate::common::{Random, SECOND_NS, START, bucket, charge, fixed, key, strict, sub};
 use gabion_admit::{Outcome, Plan};
 use gabion_table::{RawMem, SubSpec, Table};
 
@@ -26,13 +26,13 @@ fn table(plans: impl IntoIterator<Item = Plan>) -> Table<RawMem> {
 
 fn fill(table: &Table<RawMem>, rule: u16, keys: u64, hits: u32) {
     for n in 0..keys {
-        table.decide(&mut [charge(rule, key(n), hits)], START_NS);
+        table.decide(&mut [charge(rule, key(n), hits)], START);
     }
 }
 
 fn kept(table: &Table<RawMem>, rule: u16, keys: u64) -> u64 {
     (0..keys)
-        .filter(|n| table.read(rule, key(*n), START_NS).used > 0)
+        .filter(|n| table.read(rule, key(*n), START).used > 0)
         .count() as u64
 }
 
@@ -49,7 +49,8 @@ fn a_busy_rule_among_a_thousand_idle_ones_holds_its_rated_keys() {
 
 #[test]
 fn ninety_bytes_hold_a_key() {
-    let (table, keys) = (table([fixed(2)]), BYTES as u64 / 90);
+    let table = table([fixed(2)]);
+    let keys = BYTES as u64 / 90;
     fill(&table, 0, keys, 1);
     assert_eq!(kept(&table, 0, keys), keys);
 }
@@ -108,8 +109,8 @@ fn cardinality_caps_a_rule_and_reserves_nothing() {
     // Expired rows count towards the cap until they are freed, but never displace a live key.
     let evicted = table.evicted_rows();
     for n in 0..10_000 {
-        let now_ns = START_NS + (1 + n / 2_000) * SECOND_NS;
-        table.decide(&mut [charge(7, key(1 << 40 | n), 1)], now_ns);
+        let now = START + (1 + n / 2_000) * SECOND_NS;
+        table.decide(&mut [charge(7, key(1 << 40 | n), 1)], now);
     }
     assert_eq!(table.evicted_rows(), evicted);
 }
@@ -140,7 +141,7 @@ fn mixed_rules_admit_what_a_log_of_hits_admits() {
             log.extend(ideal.then_some(second));
             let decision = table.decide(
                 &mut [charge(rule, key(k), limit / 3)],
-                START_NS + second * SECOND_NS,
+                START + second * SECOND_NS,
             );
             assert_eq!(
                 decision.outcome == Outcome::Allowed,
@@ -163,7 +164,7 @@ fn threads_that_evict_each_other_never_see_another_keys_count() {
                     let hits = 200 + u32::from(rule);
                     for second in 0..2 {
                         let mut charges = [charge(rule, key(n), hits)];
-                        table.decide(&mut charges, START_NS + second * SECOND_NS);
+                        table.decide(&mut charges, START + second * SECOND_NS);
                         assert!(charges[0].verdict.reading.used <= (second + 1) * u64::from(hits));
                     }
                 }

@@ -1,7 +1,7 @@
 //! A rejection is a pure read of its row: every word of every row is the same after it.
 //! spec: adm-26
 
-use crate::common::{SECOND_NS, START_NS, bucket, charge, fixed, key, strict, sub};
+use crate::common::{SECOND_NS, START, bucket, charge, fixed, key, strict, sub};
 use gabion_admit::Outcome;
 use gabion_table::{Mem, RawMem, Table};
 
@@ -21,12 +21,12 @@ fn a_rejection_leaves_every_word_of_every_row_as_it_was() {
         sub(3, bucket(1, 60 * SECOND_NS, 5)),
     ];
     let table = Table::private(64 << 10, &rules).expect("64 KiB hold three rules");
-    let decide = |rule, now_ns| {
+    let decide = |rule, now| {
         let mut charges = [charge(rule, key(1), 1)];
-        table.decide(&mut charges, now_ns).outcome
+        table.decide(&mut charges, now).outcome
     };
     for rule in 0..3 {
-        let admitted = (0..6).filter(|_| decide(rule, START_NS) == Outcome::Allowed);
+        let admitted = (0..6).filter(|_| decide(rule, START) == Outcome::Allowed);
         assert_eq!(admitted.count(), 5, "rule {rule}");
     }
     let before = row_words(&table);
@@ -37,7 +37,7 @@ fn a_rejection_leaves_every_word_of_every_row_as_it_was() {
             // head is not rolled for a request that is refused.
             let late = if rule == 1 { SECOND_NS } else { 0 };
             assert_eq!(
-                decide(rule, START_NS + late + n),
+                decide(rule, START + late + n),
                 Outcome::Denied,
                 "rule {rule}"
             );

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::common::{SECOND_NS, START_NS, bucket, charge, hit, key, sub};
+use crate::common::{SECOND_NS, START, bucket, charge, hit, key, sub};
 use gabion_admit::{Outcome, Plan};
-use gabion_rule::Mode;
+use gabion_rule::{ClusterTime, Mode};
 use gabion_table::{Charge, DirtyRow, RawMem, SubSpec, Table, carry};
 
 /// Ticks of one hit at the rates used here.
@@ -18,13 +18,13 @@ fn table(rules: &[SubSpec]) -> Table<RawMem> {
     Table::private(1 << 16, rules).expect("the rule fits")
 }
 
-fn admitted(table: &Table<RawMem>, now_ns: u64) -> usize {
-    (0..500).filter(|_| hit(table, key(1), 1, now_ns)).count()
+fn admitted(table: &Table<RawMem>, now: ClusterTime) -> usize {
+    (0..500).filter(|_| hit(table, key(1), 1, now)).count()
 }
 
 fn drained(table: &Table<RawMem>) -> Vec<DirtyRow> {
     let mut rows = Vec::new();
-    table.drain_dirty(9, START_NS, &mut |row| rows.push(row));
+    table.drain_dirty(9, START, &mut |row| rows.push(row));
     rows
 }
 
@@ -32,21 +32,22 @@ fn drained(table: &Table<RawMem>) -> Vec<DirtyRow> {
 fn debt_beyond_the_burst_is_paid_back_once() {
     let table = table(&rules(1, 10));
     for _ in 0..3 {
-        table.merge_level(0, key(1), 80 * HIT, START_NS);
+        table.merge_level(0, key(1), 80 * HIT, START);
     }
     assert_eq!(
-        [0, 30, 70, 75].map(|s| admitted(&table, START_NS + s * SECOND_NS)),
+        [0, 30, 70, 75].map(|s| admitted(&table, START + s * SECOND_NS)),
         [0, 0, 0, 5]
     );
 }
 
 #[test]
 fn a_clock_set_back_creates_no_debt_beyond_the_burst_and_replicates_none() {
-    let (table, earlier_ns) = (table(&rules(1, 10)), START_NS - 3_600 * SECOND_NS);
-    assert_eq!(admitted(&table, START_NS), 10);
-    assert_eq!(table.merge_level(0, key(1), 0, earlier_ns), None);
+    let table = table(&rules(1, 10));
+    let earlier = START - 3_600 * SECOND_NS;
+    assert_eq!(admitted(&table, START), 10);
+    assert_eq!(table.merge_level(0, key(1), 0, earlier), None);
     assert_eq!(
-        [0, 11].map(|s| admitted(&table, earlier_ns + s * SECOND_NS)),
+        [0, 11].map(|s| admitted(&table, earlier + s * SECOND_NS)),
         [0, 10]
     );
 }
@@ -54,10 +55,11 @@ fn a_clock_set_back_creates_no_debt_beyond_the_burst_and_replicates_none() {
 #[test]
 fn a_change_of_rate_or_burst_keeps_the_hits_owed() {
     for (after, left) in [(rules(60, 100), 0), (rules(1, 3), 0), (rules(1, 130), 30)] {
-        let (old, mut new) = (Arc::new(table(&rules(1, 100))), table(&after));
-        assert_eq!(admitted(&old, START_NS), 100);
-        carry(&old, &rules(1, 100), &mut new, &after, START_NS);
-        assert_eq!(admitted(&new, START_NS), left);
+        let old = Arc::new(table(&rules(1, 100)));
+        let mut new = table(&after);
+        assert_eq!(admitted(&old, START), 100);
+        carry(&old, &rules(1, 100), &mut new, &after, START);
+        assert_eq!(admitted(&new, START), left);
     }
 }
 
@@ -69,7 +71,7 @@ fn callers_with_different_bursts_share_the_debt_and_learn_their_delay() {
     };
     let answers = [2, 2, 2, 5, 5, 2].map(|burst| {
         let mut charges = [charge(0, key(1), 1).with_limit(burst)];
-        let outcome = table.decide(&mut charges, START_NS).outcome;
+        let outcome = table.decide(&mut charges, START).outcome;
         match (outcome, charges[0].verdict) {
             (Outcome::Allowed, verdict) => Ok(plan.drain_ns(&verdict.reading, 1) / SECOND_NS),
             (Outcome::Denied, verdict) => Err(verdict.retry_after_ns / SECOND_NS),
@@ -82,8 +84,8 @@ fn callers_with_different_bursts_share_the_debt_and_learn_their_delay() {
 fn a_dry_run_replicates_only_the_hits_that_fit() {
     let table = table(&rules(1, 10));
     for _ in 0..50 {
-        table.decide(&mut [Charge::new(0, key(1), 1, Mode::DryRun, 0)], START_NS);
+        table.decide(&mut [Charge::new(0, key(1), 1, Mode::DryRun, 0)], START);
     }
     let intervals: Vec<_> = drained(&table)[0].intervals().collect();
-    assert_eq!(intervals, [(START_NS, 10)]);
+    assert_eq!(intervals, [(START, 10)]);
 }

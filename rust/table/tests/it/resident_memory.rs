@@ -1,6 +1,6 @@
 //! The pages that a table has written follow its live keys, and cost it no capacity.
 
-use crate::common::{SECOND_NS, START_NS, fixed, hit, key, strict, sub};
+use crate::common::{SECOND_NS, START, fixed, hit, key, strict, sub};
 use gabion_rule::Mode;
 use gabion_table::{Charge, Mem, RawMem, SubSpec, Table};
 
@@ -18,12 +18,12 @@ fn written_bytes(table: &Table<RawMem>) -> usize {
 fn after_new_keys(table: &Table<RawMem>, scrubs: bool) -> [usize; 2] {
     let mut first = 0;
     for minute in 0..30 {
-        let now_ns = START_NS + minute * 60 * SECOND_NS;
+        let now = START + minute * 60 * SECOND_NS;
         if scrubs {
-            table.drain_dirty(usize::MAX, now_ns, &mut |_| {});
-            table.scrub(&mut 0, usize::MAX, now_ns, &mut |_| {});
+            table.drain_dirty(usize::MAX, now, &mut |_| {});
+            table.scrub(&mut 0, usize::MAX, now, &mut |_| {});
         }
-        assert!((0..KEYS).all(|n| hit(table, key(minute * KEYS + n), 1, now_ns)));
+        assert!((0..KEYS).all(|n| hit(table, key(minute * KEYS + n), 1, now)));
         if minute == 0 {
             first = written_bytes(table);
         }
@@ -73,7 +73,7 @@ fn the_front_evicts_nothing_below_the_rated_load() {
         for (rule, count) in (0..).zip(counts) {
             for n in 0..count {
                 let mut charges = [Charge::new(rule, key(n), 1, Mode::Enforce, 0)];
-                table.decide(&mut charges, START_NS);
+                table.decide(&mut charges, START);
             }
         }
         assert_eq!(table.stats().live, counts.iter().sum(), "{lines} lines");

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use crate::common::{START_NS, fixed, hit, key, sub};
+use crate::common::{START, fixed, hit, key, sub};
 use gabion_table::{Mem, RawMem, Table};
 
 const PAGE_WORDS: usize = 512;
@@ -51,11 +51,11 @@ fn a_scan_reads_the_header_of_an_unused_table_and_little_of_a_quiet_one() {
     let pages = (0..table.mem().len() / PAGE_WORDS).map(|_| AtomicBool::new(false));
     let watched = Watched(table.mem().clone(), pages.collect());
     let watched = Table::attach(watched, &rules).expect("the same table");
-    let slots = usize::try_from(table.line_count()).expect("a small table");
+    let lines = usize::try_from(table.line_count()).expect("a small table");
     let scan = || {
         let mut rows = 0;
-        watched.scrub(&mut 0, slots, START_NS, &mut |_| rows += 1);
-        watched.rewind(0..slots, 1, START_NS, &mut |_, _| {});
+        watched.scrub(&mut 0, lines, START, &mut |_| rows += 1);
+        watched.rewind(0..lines, 1, START, &mut |_, _| {});
         let read = watched
             .mem()
             .1
@@ -64,7 +64,7 @@ fn a_scan_reads_the_header_of_an_unused_table_and_little_of_a_quiet_one() {
         (rows, read.count())
     };
     assert_eq!(scan(), (0, 1));
-    assert!((0..10).all(|n| hit(&table, key(n), 1, START_NS)));
+    assert!((0..10).all(|n| hit(&table, key(n), 1, START)));
     let (rows, pages) = scan();
     assert!(
         rows == 10 && pages < table.mem().len() / PAGE_WORDS / 12,

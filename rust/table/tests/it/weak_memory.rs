@@ -9,11 +9,11 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use crate::common::{SECOND_NS, START_NS, fixed, key, sub, window};
+use crate::common::{SECOND_NS, START, fixed, key, sub, window};
 use crate::explore::ExploreMem;
 use crate::explore::mem::on_memory;
 use gabion_admit::Outcome;
-use gabion_rule::{Key, Mode, Sliding};
+use gabion_rule::{ClusterTime, Key, Mode, Sliding};
 use gabion_table::{Charge, Fault, Geometry, Mem, SubSpec, Table};
 use loom::sync::atomic::{AtomicU64, Ordering, fence};
 
@@ -60,8 +60,8 @@ impl Mem for LoomMem {
     }
 }
 
-const NOW_NS: u64 = START_NS + 1;
-/// Two slots in two sets, so that their tags are in two words.
+const NOW: ClusterTime = START.saturating_add(1);
+/// Two rows in two sets, so that their tags are in two words.
 const GEOMETRY: Geometry = Geometry { ways: 1, sets: 2 };
 
 thread_local! {
@@ -93,9 +93,9 @@ fn attach(image: &[u64], rules: &[SubSpec], fault: Option<Fault>) -> Arc<Table<L
     Arc::new(Table::attach_with(mem, rules, GEOMETRY).expect("the image is a table"))
 }
 
-fn hit<M: Mem>(table: &Table<M>, k: Key, now_ns: u64) -> bool {
+fn hit<M: Mem>(table: &Table<M>, k: Key, now: ClusterTime) -> bool {
     let mut charges = [Charge::new(0, k, 1, Mode::Enforce, 0)];
-    table.decide(&mut charges, now_ns).outcome == Outcome::Allowed
+    table.decide(&mut charges, now).outcome == Outcome::Allowed
 }
 
 fn model(preemptions: usize, f: impl Fn() + Sync + Send + 'static) {
@@ -112,11 +112,11 @@ fn two_claimers(fault: Option<Fault>, preemptions: usize) {
     model(preemptions, move || {
         let table = attach(&words, &rules, fault);
         let other = Arc::clone(&table);
-        let rival = loom::thread::spawn(move || hit(&*other, key(1), NOW_NS));
-        let mine = hit(&*table, key(1), NOW_NS);
+        let rival = loom::thread::spawn(move || hit(&*other, key(1), NOW));
+        let mine = hit(&*table, key(1), NOW);
         let theirs = rival.join().expect("the rival ends");
         assert!(mine != theirs, "admitted: {mine} and {theirs}, of 1");
-        assert!(!hit(&*table, key(1), NOW_NS), "used up");
+        assert!(!hit(&*table, key(1), NOW), "used up");
     });
 }
 
@@ -148,18 +148,18 @@ fn claimers_in_and_outside_the_front(fault: Option<Fault>) {
     on_memory(&mut memory, || {
         let table = Table::format_with_front(ExploreMem { words }, &rules, GEOMETRY);
         let mut charges = [Charge::new(1, key(9), 1, Mode::Enforce, 0)];
-        table.expect("it fits").decide(&mut charges, NOW_NS);
+        table.expect("it fits").decide(&mut charges, NOW);
     })
     .expect("the preparation ends");
     model(2, move || {
         let table = attach(&memory, &rules, fault);
         let other = Arc::clone(&table);
-        let later_ns = NOW_NS + 10 * SECOND_NS;
-        let rival = loom::thread::spawn(move || hit(&*other, key(1), later_ns));
-        let mine = hit(&*table, key(1), NOW_NS);
+        let later = NOW + 10 * SECOND_NS;
+        let rival = loom::thread::spawn(move || hit(&*other, key(1), later));
+        let mine = hit(&*table, key(1), NOW);
         let theirs = rival.join().expect("the rival ends");
         assert!(mine != theirs, "admitted: {mine} and {theirs}, of 1");
-        assert!(!hit(&*table, key(1), later_ns), "used up");
+        assert!(!hit(&*table, key(1), later), "used up");
     });
 }
 
@@ -178,14 +178,14 @@ fn planted_skip_claim_fence_is_found_across_the_front() {
 /// A worker reserves while the driver drains: the hit is shown now or is still marked.
 fn dirty_against_drain(fault: Option<Fault>, preemptions: usize) {
     let rules = [sub(1, fixed(9))];
-    let words = image(&rules, |table| assert!(hit(table, key(1), NOW_NS)));
+    let words = image(&rules, |table| assert!(hit(table, key(1), NOW)));
     model(preemptions, move || {
         let table = attach(&words, &rules, fault);
         let worker = Arc::clone(&table);
-        let worker = loom::thread::spawn(move || hit(&*worker, key(1), NOW_NS));
+        let worker = loom::thread::spawn(move || hit(&*worker, key(1), NOW));
         let mut shown = 0;
         let mut drain = || {
-            table.drain_dirty(4, NOW_NS, &mut |row| shown = row.counts[0].1.max(shown));
+            table.drain_dirty(4, NOW, &mut |row| shown = row.counts[0].1.max(shown));
         };
         drain();
         assert!(worker.join().expect("the worker ends"));
@@ -217,18 +217,18 @@ fn rejection_against_reuse(fault: Option<Fault>, preemptions: usize) {
     let rules = [sub(1, fixed(1))];
     // Both ways hold exhausted keys that have expired when the new keys come.
     let words = image(&rules, |table| {
-        assert!(hit(table, key(1), NOW_NS) && hit(table, key(2), NOW_NS));
+        assert!(hit(table, key(1), NOW) && hit(table, key(2), NOW));
     });
-    let later_ns = NOW_NS + SECOND_NS;
+    let later = NOW + SECOND_NS;
     model(preemptions, move || {
         let table = attach(&words, &rules, fault);
         let slow = Arc::clone(&table);
         // The slow reader's clock is still in the old window, where its key is exhausted.
-        let slow = loom::thread::spawn(move || hit(&*slow, key(1), NOW_NS));
-        assert!(hit(&*table, key(3), later_ns), "a new key is denied");
+        let slow = loom::thread::spawn(move || hit(&*slow, key(1), NOW));
+        assert!(hit(&*table, key(3), later), "a new key is denied");
         slow.join().expect("the slow one ends");
         assert!(
-            !hit(&*table, key(3), later_ns),
+            !hit(&*table, key(3), later),
             "the new key's hit is forgotten"
         );
     });

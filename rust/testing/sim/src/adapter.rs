@@ -5,7 +5,7 @@
 //! nginx does. The `wake` checker verifies the first kind. spec: pmp-8
 
 use gabion_pipeline::wake::{HitWeight, POLL_MIN_NS};
-use gabion_pipeline::{Batch, Check, Cost, Store};
+use gabion_pipeline::{Batch, Check, Cost, Location, Store};
 use gabion_rule::{Applies, Counted, Key, Mode, RuleIdx};
 
 use crate::config::{Plant, WorldConfig};
@@ -77,7 +77,7 @@ pub(crate) fn check(rule: RuleIdx, key: Key, hits: u32, limit: Option<u32>) -> C
         hits: hits.into(),
         ..Cost::ONE
     };
-    Check::new(applies, (0, rule), Mode::Enforce, cost)
+    Check::new(applies, Location::in_first_zone(rule), Mode::Enforce, cost)
 }
 
 impl World {
@@ -91,8 +91,8 @@ impl World {
         let (mut batch, mut weight) = (Batch::default(), HitWeight::default());
         batch.checks.extend(checks);
         let mut answers = Vec::new();
-        let cluster_ns = member.clock.cluster_ns(now_ns);
-        let summary = batch.decide(member, cluster_ns, |finding, denied| {
+        let now = member.clock.cluster(now_ns);
+        let summary = batch.decide(member, now, |finding, denied| {
             let (verdict, fail_open) = (finding.charge.verdict, finding.charge.fail_open);
             weight.include(finding.recorded_hits(denied), &verdict.reading);
             answers.push(Answer { verdict, fail_open });
@@ -230,7 +230,7 @@ mod tests {
                 world.run_for(STEP_NS);
                 let peer = world.member(1);
                 let now = peer.now(world.now_ns);
-                if peer.table.read(0, key, now.cluster_ns).used == 0 {
+                if peer.table.read(0, key, now.cluster).used == 0 {
                     worst.delay_ns = worst.delay_ns.max(world.now_ns - sent_ns);
                 }
                 let sender = world.member(0);

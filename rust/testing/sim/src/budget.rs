@@ -169,11 +169,10 @@ impl World {
         let there = || self.members.iter().filter(|member| !member.gone);
         let floor = |rule| {
             let plan = self.plan(rule);
-            let now_of = |ns| plan.epoch_of(ns);
+            let now_of = |now| plan.epoch_of(now);
             // Allow two seconds for a stalled driver to expire rows.
-            let clock = |m: &crate::member::Member| {
-                m.clock.cluster_ns(self.now_ns).saturating_sub(2 * SECOND)
-            };
+            let clock =
+                |m: &crate::member::Member| m.clock.cluster(self.now_ns).saturating_sub(2 * SECOND);
             let oldest = there()
                 .map(|member| now_of(clock(member)))
                 .min()

@@ -101,10 +101,10 @@ impl World {
     ) -> std::ops::RangeInclusive<u64> {
         let plan = self.plan(rule);
         let state = &self.members[member];
-        let now = plan.epoch_of(state.clock.cluster_ns(self.now_ns));
+        let now = plan.epoch_of(state.clock.cluster(self.now_ns));
         let last = now + head_ahead(&plan);
         let mut later = self.truth.later(rule, key, now, state.life);
-        later.push(plan.epoch_of(state.peak_cluster_ns).min(last));
+        later.push(plan.epoch_of(state.peak_cluster).min(last));
         let head = later
             .into_iter()
             .filter(|&epoch| epoch <= last)
@@ -156,13 +156,13 @@ impl World {
         verdict: &Verdict,
     ) {
         let ideal = Rule::new(policy(&self.config.rules[usize::from(rule)].algorithm));
-        let now_ns = self.members[member].clock.cluster_ns(self.now_ns);
+        let now = self.members[member].clock.cluster(self.now_ns);
         let Plan::Gcra(plan) = self.plan(rule) else {
             return;
         };
         // The wait is rounded up to a tick of the rule's clock, and counted from the last one.
         let wait_ns = verdict.retry_after_ns.saturating_sub(plan.ticks_to_ns(2));
-        if ideal.admits(self.truth.log(rule, key), hits, now_ns + wait_ns) {
+        if ideal.admits(self.truth.log(rule, key), hits, now.as_nanos() + wait_ns) {
             let detail =
                 format!("rule {rule} {key:?}: one bucket admits {hits} sooner: {verdict:?}");
             self.violate("early-denial", member, detail);
@@ -308,13 +308,13 @@ impl World {
             if state.gone {
                 continue;
             }
-            let now = plan.epoch_of(state.clock.cluster_ns(self.now_ns));
+            let now = plan.epoch_of(state.clock.cluster(self.now_ns));
             let oldest = now.saturating_sub(u64::from(plan.live_epochs()) - 1);
             let known = state.local(sample.rule).is_some();
             // A clock that is still behind, as in a tie, drops the hits as future. spec: time-5
             let age_ns = self.now_ns - sample.at_ns;
-            let then_ns = state.clock.cluster_ns(self.now_ns).saturating_sub(age_ns);
-            let accepted = plan.epoch_of(then_ns + skew_ns).min(now);
+            let then = state.clock.cluster(self.now_ns).saturating_sub(age_ns);
+            let accepted = plan.epoch_of(then + skew_ns).min(now);
             if !known || sample.epoch < oldest || sample.epoch > accepted {
                 continue;
             }
@@ -344,7 +344,7 @@ impl World {
         let counters: Vec<(RuleIdx, Key)> = self.truth.counters().collect();
         for (rule, key) in counters {
             let plan = self.plan(rule);
-            let now_of = |member: &Member| plan.epoch_of(member.clock.cluster_ns(self.now_ns));
+            let now_of = |member: &Member| plan.epoch_of(member.clock.cluster(self.now_ns));
             let there = || self.members.iter().filter(|member| !member.gone);
             let newest = there().map(now_of).max().unwrap_or(0);
             let first = newest.saturating_sub(u64::from(plan.live_epochs()) - 1);
@@ -407,7 +407,7 @@ impl World {
                 continue;
             }
             let epochs = self.counting(index, rule, key);
-            let now = plan.epoch_of(state.clock.cluster_ns(self.now_ns));
+            let now = plan.epoch_of(state.clock.cluster(self.now_ns));
             if *epochs.end() > now {
                 continue; // its clock went back, so the row is in a later epoch
             }

@@ -4,6 +4,7 @@
 //! value, drifts, and may stop while the host sleeps. Its wall clock is read once, when the driver
 //! starts. Cluster time is the monotonic time, plus that base, plus the node's correction.
 
+use gabion_rule::{ClusterTime, Monotonic};
 use serde::{Deserialize, Serialize};
 
 /// Unix time at the start of every world, nanoseconds: 2026-11-29 00:00:00 UTC.
@@ -25,7 +26,7 @@ pub struct Clock {
     drift_ppm: i64,
     /// True time and monotonic reading of the last change.
     since_true_ns: u64,
-    since_mono_ns: u64,
+    since_mono: Monotonic,
     /// Wall clock minus monotonic clock, read when the driver started.
     base_ns: i64,
     /// The same for the host's clock, which no correction changes.
@@ -35,12 +36,12 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// A clock that starts at true time `now_ns` with the reading `mono_ns`.
-    pub fn new(fault: ClockFault, now_ns: u64, mono_ns: u64) -> Self {
+    /// A clock that starts at true time `now_ns` with the reading `mono`.
+    pub fn new(fault: ClockFault, now_ns: u64, mono: Monotonic) -> Self {
         let mut clock = Clock {
             drift_ppm: i64::from(fault.drift_ppm),
             since_true_ns: now_ns,
-            since_mono_ns: mono_ns,
+            since_mono: mono,
             base_ns: 0,
             host_base_ns: 0,
             offset_ns: 0,
@@ -54,29 +55,30 @@ impl Clock {
         let wall = WORLD_UNIX_NS
             .saturating_add(now_ns)
             .saturating_add_signed(error_ns);
-        self.base_ns =
-            i64::try_from(i128::from(wall) - i128::from(self.mono_ns(now_ns))).unwrap_or(i64::MAX);
+        let mono_ns = self.mono(now_ns).as_nanos();
+        self.base_ns = i64::try_from(i128::from(wall) - i128::from(mono_ns)).unwrap_or(i64::MAX);
         self.offset_ns = 0;
         self.host_base_ns = self.base_ns;
     }
 
     /// The host's wall clock at true time `now_ns`.
     pub(crate) fn host_ns(&self, now_ns: u64) -> u64 {
-        self.mono_ns(now_ns)
+        self.mono(now_ns)
+            .as_nanos()
             .saturating_add_signed(self.host_base_ns)
     }
 
     /// Monotonic reading at true time `now_ns`.
-    pub fn mono_ns(&self, now_ns: u64) -> u64 {
+    pub fn mono(&self, now_ns: u64) -> Monotonic {
         let passed = i128::from(now_ns.saturating_sub(self.since_true_ns));
         let read = passed + passed * i128::from(self.drift_ppm) / 1_000_000;
-        self.since_mono_ns
+        self.since_mono
             .saturating_add(u64::try_from(read).unwrap_or(0))
     }
 
     /// Cluster time at true time `now_ns`, as this member believes it.
-    pub fn cluster_ns(&self, now_ns: u64) -> u64 {
-        self.mono_ns(now_ns)
+    pub fn cluster(&self, now_ns: u64) -> ClusterTime {
+        ClusterTime::from_nanos(self.mono(now_ns).as_nanos())
             .saturating_add_signed(self.base_ns)
             .saturating_add_signed(self.offset_ns)
     }
@@ -99,7 +101,7 @@ impl Clock {
 
     /// The monotonic clock jumps forward by `by_ns` at true time `now_ns`.
     pub fn jump(&mut self, now_ns: u64, by_ns: u64) {
-        self.since_mono_ns = self.mono_ns(now_ns).saturating_add(by_ns);
+        self.since_mono = self.mono(now_ns).saturating_add(by_ns);
         self.since_true_ns = now_ns;
     }
 
@@ -111,14 +113,14 @@ impl Clock {
 
     /// Makes the monotonic clock stop for the `by_ns` before true time `now_ns`.
     pub fn lose(&mut self, now_ns: u64, by_ns: u64) {
-        self.since_mono_ns = self.mono_ns(now_ns.saturating_sub(by_ns));
+        self.since_mono = self.mono(now_ns.saturating_sub(by_ns));
         self.since_true_ns = now_ns;
     }
 
-    /// First true time at or after `now_ns` at which the monotonic clock reads `mono_ns` or more.
-    pub fn when(&self, mono_ns: u64, now_ns: u64) -> u64 {
-        let ahead = i128::from(mono_ns) - i128::from(self.mono_ns(now_ns));
-        if ahead <= 0 {
+    /// First true time at or after `now_ns` at which the monotonic clock reads `mono` or more.
+    pub fn when(&self, mono: Monotonic, now_ns: u64) -> u64 {
+        let ahead = i128::from(mono.nanos_since(self.mono(now_ns)));
+        if ahead == 0 {
             return now_ns;
         }
         let rate = 1_000_000 + i128::from(self.drift_ppm);
@@ -132,12 +134,17 @@ mod tests {
     use super::*;
 
     const SECOND: u64 = 1_000_000_000;
+    const START: ClusterTime = ClusterTime::from_nanos(WORLD_UNIX_NS);
+
+    fn mono(ns: u64) -> Monotonic {
+        Monotonic::from_nanos(ns)
+    }
 
     #[test]
     fn a_correct_clock_shows_true_time_whatever_its_monotonic_start() {
-        let clock = Clock::new(ClockFault::default(), 5 * SECOND, 77);
-        assert_eq!(clock.mono_ns(5 * SECOND), 77);
-        assert_eq!(clock.cluster_ns(9 * SECOND), WORLD_UNIX_NS + 9 * SECOND);
+        let clock = Clock::new(ClockFault::default(), 5 * SECOND, mono(77));
+        assert_eq!(clock.mono(5 * SECOND), mono(77));
+        assert_eq!(clock.cluster(9 * SECOND), START + 9 * SECOND);
     }
 
     #[test]
@@ -146,22 +153,16 @@ mod tests {
             wall_error_ns: -3,
             drift_ppm: 100,
         };
-        let mut clock = Clock::new(fault, 0, SECOND);
-        assert_eq!(
-            clock.cluster_ns(SECOND),
-            WORLD_UNIX_NS + SECOND + 100_000 - 3
-        );
+        let mut clock = Clock::new(fault, 0, mono(SECOND));
+        assert_eq!(clock.cluster(SECOND), START + SECOND + 100_000 - 3);
         clock.set_offset(1_000);
         clock.keep_offset();
-        assert_eq!(clock.cluster_ns(SECOND), WORLD_UNIX_NS + SECOND + 100_997);
+        assert_eq!(clock.cluster(SECOND), START + SECOND + 100_997);
         clock.jump(SECOND, 7 * SECOND);
-        assert_eq!(
-            clock.cluster_ns(SECOND),
-            WORLD_UNIX_NS + 8 * SECOND + 100_997
-        );
-        let before = clock.mono_ns(2 * SECOND);
+        assert_eq!(clock.cluster(SECOND), START + 8 * SECOND + 100_997);
+        let before = clock.mono(2 * SECOND);
         clock.lose(5 * SECOND, 3 * SECOND);
-        assert_eq!(clock.mono_ns(5 * SECOND), before);
+        assert_eq!(clock.mono(5 * SECOND), before);
     }
 
     #[test]
@@ -173,12 +174,12 @@ mod tests {
                     drift_ppm,
                 },
                 10,
-                1_000,
+                mono(1_000),
             );
-            let at = clock.when(1_000 + SECOND, 10);
-            assert!(clock.mono_ns(at) >= 1_000 + SECOND);
-            assert!(clock.mono_ns(at - 4) < 1_000 + SECOND);
-            assert_eq!(clock.when(5, 10), 10);
+            let at = clock.when(mono(1_000 + SECOND), 10);
+            assert!(clock.mono(at) >= mono(1_000 + SECOND));
+            assert!(clock.mono(at - 4) < mono(1_000 + SECOND));
+            assert_eq!(clock.when(mono(5), 10), 10);
         }
     }
 }

@@ -8,9 +8,9 @@ use gabion_rule::{Algorithm, Pace, RuleIdx};
 use serde::{Deserialize, Serialize};
 
 use crate::clock::ClockFault;
+use crate::control_commands::ControlCommand;
 use crate::forms;
 use crate::network::{CALM, LinkDelay, NetworkFault};
-use crate::orders::Order;
 
 /// A simulated rule.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -114,7 +114,8 @@ pub enum Plant {
     /// Each admitted hit adds spurious counters to the node. Found by `budget`.
     Hoard,
     /// One member acknowledges resets and flags without applying them. Found by `orders`.
-    DeafToOrders,
+    #[serde(rename = "deaf-to-orders")]
+    DeafToCommands,
 }
 
 impl Plant {
@@ -147,7 +148,7 @@ impl Plant {
         (Plant::TwiceFrames, "twice-frames", &["budget"]),
         (Plant::FatFrames, "fat-frames", &["budget"]),
         (Plant::Hoard, "hoard", &["budget"]),
-        (Plant::DeafToOrders, "deaf-to-orders", &["orders"]),
+        (Plant::DeafToCommands, "deaf-to-orders", &["orders"]),
     ];
 }
 
@@ -396,7 +397,8 @@ pub struct WorldConfig {
     pub faults: Vec<(u64, Fault)>,
     /// Control commands and their true times.
     #[serde(with = "forms::timed", skip_serializing_if = "Vec::is_empty")]
-    pub orders: Vec<(u64, Order)>,
+    #[serde(rename = "orders")]
+    pub commands: Vec<(u64, ControlCommand)>,
     /// All members' counts must agree this long after the last fault and request.
     pub settle_ns: u64,
     /// The deadline for a hit to reach every peer while no fault is active; 0 disables the check.
@@ -454,7 +456,7 @@ impl WorldConfig {
             pump: PumpTunables::default(),
             loads: Vec::new(),
             faults: Vec::new(),
-            orders: Vec::new(),
+            commands: Vec::new(),
             settle_ns: 10 * SECOND,
             starve_ns: 3 * SECOND,
             roomy: true,

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use gabion_node::{Config, Effect, Fanout, Input, LimiterSpec, Node, Now, Tunables};
-use gabion_rule::Key;
+use gabion_rule::{ClusterTime, Key, Monotonic};
 use gabion_wire::MAX_FRAME_BYTES;
 
 use crate::clock::WORLD_UNIX_NS;
@@ -149,7 +149,7 @@ impl Flock {
                 limiters: vec![limiter],
                 tunables: tunables.clone(),
             };
-            Node::new(config, SECOND)
+            Node::new(config, Monotonic::from_nanos(SECOND))
         };
         let mut flock = Flock {
             now_ns: SECOND,
@@ -185,8 +185,8 @@ impl Flock {
 
     fn now(&self) -> Now {
         Now {
-            mono_ns: self.now_ns,
-            cluster_ns: WORLD_UNIX_NS + self.now_ns,
+            mono: Monotonic::from_nanos(self.now_ns),
+            cluster: ClusterTime::from_nanos(WORLD_UNIX_NS + self.now_ns),
         }
     }
 
@@ -236,7 +236,7 @@ impl Flock {
         let mut out = Vec::new();
         let began = Instant::now();
         let node = &mut self.nodes[index];
-        if node.next_deadline().is_some_and(|due| due <= now.mono_ns) {
+        if node.next_deadline().is_some_and(|due| due <= now.mono) {
             node.handle(Input::Tick, now);
         }
         let rng = &mut self.rng;
@@ -260,7 +260,7 @@ impl Flock {
             }
         }
         if let Some(due) = next {
-            self.wake(index, due.max(self.now_ns + 10_000));
+            self.wake(index, due.as_nanos().max(self.now_ns + 10_000));
         }
     }
 
@@ -286,8 +286,8 @@ impl Flock {
             count,
         };
         self.nodes[index].handle(own, now);
-        let due = self.nodes[index].next_deadline().unwrap_or(u64::MAX);
-        self.wake(index, due.max(self.now_ns));
+        let due = self.nodes[index].next_deadline().unwrap_or(Monotonic::MAX);
+        self.wake(index, due.as_nanos().max(self.now_ns));
     }
 
     fn turn(&mut self, index: usize) {

@@ -227,9 +227,9 @@ impl Run {
                 self.admitted.insert(key(1, visit.number), admitted);
                 let entry = Lease {
                     request: request.life,
-                    expiry_ns: member.clock.cluster_ns(now_ns) + visit.expiry_ns,
+                    expiry: member.clock.cluster(now_ns) + visit.expiry_ns,
                     is_record: false,
-                    paid_ns: None,
+                    paid_at: None,
                 };
                 let leases = member.leases.get_or_insert_default();
                 leases.book.insert(request.ticket, entry);
@@ -329,8 +329,8 @@ impl Run {
         if self.parked.values().any(|own| own.0.member == index) || !member.here(now_ns) {
             return false;
         }
-        let until_ns = member.now(now_ns).mono_ns + HAND_OVER_NS;
-        member.grants.hand_over_leases(until_ns);
+        let until = member.now(now_ns).mono + HAND_OVER_NS;
+        member.grants.hand_over_leases(until);
         self.world.wake(index, now_ns);
         self.schedule(now_ns + STEP_NS, Action::HandOverCounts(index));
         true
@@ -339,7 +339,7 @@ impl Run {
     fn hand_over_counts(&mut self, index: usize) -> bool {
         let now_ns = self.world.now_ns;
         let member = &mut self.world.members[index];
-        let is_ready = (member.grants).has_handed_over_leases(member.now(now_ns).mono_ns);
+        let is_ready = (member.grants).has_handed_over_leases(member.now(now_ns).mono);
         if is_ready {
             member.hand_over(now_ns);
             self.world.wake(index, now_ns);

@@ -2,7 +2,7 @@
 
 use gabion_node::Input;
 use gabion_node::limits::FUTURE_EPOCHS_MAX;
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, RuleIdx};
 
 use crate::config::{Fault, Plant, SECOND};
 use crate::member::{self, Member};
@@ -105,9 +105,9 @@ impl World {
                 self.push(self.now_ns + for_ns, Event::Recover(member));
             }
             Fault::ClockStep { member, by_ns } => {
-                let before_ns = self.members[member].clock.cluster_ns(self.now_ns);
+                let before = self.members[member].clock.cluster(self.now_ns);
                 self.members[member].step_clock(self.now_ns, by_ns);
-                self.clock_changed(member, before_ns);
+                self.clock_changed(member, before);
                 self.wake(member, self.now_ns);
             }
             Fault::Leave { member } => self.leave(member),
@@ -119,16 +119,16 @@ impl World {
         }
     }
 
-    /// Handles a step of a member's clock from `before_ns`. After a step back, its hits in epochs
+    /// Handles a step of a member's clock from `before`. After a step back, its hits in epochs
     /// too far ahead for any node to accept are discarded. spec: time-5
-    pub(crate) fn clock_changed(&mut self, member: usize, before_ns: u64) {
+    pub(crate) fn clock_changed(&mut self, member: usize, before: ClusterTime) {
         let (life, clock) = (self.members[member].life, &self.members[member].clock);
-        let cluster_ns = clock.cluster_ns(self.now_ns);
-        if cluster_ns >= before_ns {
+        let now = clock.cluster(self.now_ns);
+        if now >= before {
             return;
         }
-        let lowest_ns = &mut self.members[member].stepped_back_to_ns;
-        *lowest_ns = Some(lowest_ns.map_or(cluster_ns, |ns| ns.min(cluster_ns)));
+        let lowest = &mut self.members[member].stepped_back_to;
+        *lowest = Some(lowest.map_or(now, |lowest| lowest.min(now)));
         let firsts = self.config.rules.iter().map(|rule| {
             let plan = rule.plan();
             let ahead = self
@@ -136,7 +136,7 @@ impl World {
                 .node
                 .max_skew_ns
                 .div_ceil(plan.epoch_ns().max(1));
-            plan.epoch_of(cluster_ns) + ahead.min(FUTURE_EPOCHS_MAX) + 1
+            plan.epoch_of(now) + ahead.min(FUTURE_EPOCHS_MAX) + 1
         });
         let firsts: Vec<u64> = firsts.collect();
         self.truth.void_from(&firsts, life);
@@ -154,11 +154,11 @@ impl World {
     /// spec: pmp-10
     fn lose_counts_held_back(&mut self, member: usize) {
         let state = &mut self.members[member];
-        let Some(lowest_ns) = state.stepped_back_to_ns.take() else {
+        let Some(lowest) = state.stepped_back_to.take() else {
             return;
         };
         let rules = self.config.rules.iter();
-        let firsts = Vec::from_iter(rules.map(|rule| rule.plan().epoch_of(lowest_ns) + 1));
+        let firsts = Vec::from_iter(rules.map(|rule| rule.plan().epoch_of(lowest) + 1));
         self.truth.void_from(&firsts, state.life);
     }
 
@@ -369,7 +369,7 @@ impl World {
                 let total = truth.others(state.life) + 1;
                 state
                     .table
-                    .publish_remote(rule, key, epoch, total, now.cluster_ns);
+                    .publish_remote(rule, key, epoch, total, now.cluster);
             }
             Plant::Hoard => {
                 for made_up in 1..20u64 {

@@ -97,8 +97,8 @@ impl Live {
         scenario::validate(Path::new("run"), &config)?;
         let loads = config.loads.iter().map(|load| load.from_ns);
         let faults = config.faults.iter().map(|fault| fault.0);
-        let orders = config.orders.iter().map(|order| order.0);
-        let taken = loads.chain(faults).chain(orders).collect();
+        let commands = config.commands.iter().map(|command| command.0);
+        let taken = loads.chain(faults).chain(commands).collect();
         let world = started(config);
         Ok(Live { world, taken })
     }
@@ -167,7 +167,7 @@ impl Live {
         let mut config = self.world.config().clone();
         config.loads.retain(|load| load.from_ns <= now_ns);
         config.faults.retain(|fault| fault.0 <= now_ns);
-        config.orders.retain(|order| order.0 <= now_ns);
+        config.commands.retain(|command| command.0 <= now_ns);
         self.taken.retain(|at_ns| *at_ns <= now_ns);
         self.world = started(config);
         self.world.run_until(now_ns);
@@ -366,7 +366,7 @@ impl Live {
             load.until_ns = load.until_ns.min(now_ns + 1);
         }
         config.faults.retain(|fault| fault.0 <= now_ns);
-        config.orders.retain(|order| order.0 <= now_ns);
+        config.commands.retain(|command| command.0 <= now_ns);
         for (at_ns, fault) in &mut config.faults {
             if let Fault::Restart { down_ns, .. } = fault {
                 *down_ns = (*down_ns).min((now_ns + 1).saturating_sub(*at_ns));

@@ -16,7 +16,7 @@ use gabion_node::{
 use gabion_pipeline::idle::{Idle, Rest};
 use gabion_pipeline::wake::{Allowance, HitWeight, PollSchedule};
 use gabion_pump::{Connection, Grants, Phase, Pump, Readiness};
-use gabion_rule::{CounterIdentity, Key, Pace, RuleIdx};
+use gabion_rule::{ClusterTime, CounterIdentity, Key, Monotonic, Pace, RuleIdx};
 use gabion_table::{Fault, RawMem, SubSpec, Table};
 use gabion_wire::{KeyRing, MAX_FRAME_BYTES};
 
@@ -83,9 +83,9 @@ pub struct Member {
     pub notes: BTreeMap<Note, u64>,
     /// The highest cluster time that its clock has shown. Rows keep their epoch if the clock goes
     /// back.
-    pub peak_cluster_ns: u64,
+    pub peak_cluster: ClusterTime,
     /// The lowest cluster time to which its clock has stepped back under this driver.
-    pub(crate) stepped_back_to_ns: Option<u64>,
+    pub(crate) stepped_back_to: Option<ClusterTime>,
     /// Clock steps so far.
     pub steps: u64,
     /// Whether discovery returns no peers.
@@ -110,7 +110,7 @@ pub struct Member {
     /// Whether decisions are reported to `allowance`.
     pub(crate) has_waker: bool,
     allowance: Allowance,
-    /// Runs on true time.
+    /// Runs on true time, like `idle` and `rest`. See [`schedule_time`].
     schedule: PollSchedule,
     idle: Idle,
     rest: Rest,
@@ -243,7 +243,7 @@ fn node_with(
         limiters,
         tunables: node_tunables(config),
     };
-    let mut node = Node::new(node_config, now.mono_ns);
+    let mut node = Node::new(node_config, now.mono);
     if config.defers() {
         node.set_deferrable(&digests);
     }
@@ -275,6 +275,12 @@ fn rule_indices(config: &WorldConfig, index: usize) -> Vec<Option<RuleIdx>> {
         .collect()
 }
 
+/// True time as a monotonic reading. A member's poll schedule and its rests run on true time, so
+/// that faults of its clock do not move its polls.
+fn schedule_time(true_ns: u64) -> Monotonic {
+    Monotonic::from_nanos(true_ns)
+}
+
 /// The parameters of a starting member.
 #[derive(Clone, Copy, Debug)]
 pub struct Start {
@@ -294,11 +300,11 @@ impl Member {
     /// A member that starts with empty memory.
     pub fn start(config: &WorldConfig, start: Start, rng: Rng) -> Member {
         let mut rng = rng;
-        let mono_ns = rng.between(1_000_000_000, 1 << 50);
-        let clock = Clock::new(start.clock, start.now_ns, mono_ns);
+        let mono = Monotonic::from_nanos(rng.between(1_000_000_000, 1 << 50));
+        let clock = Clock::new(start.clock, start.now_ns, mono);
         let now = Now {
-            mono_ns,
-            cluster_ns: clock.cluster_ns(start.now_ns),
+            mono,
+            cluster: clock.cluster(start.now_ns),
         };
         let members = u32::try_from(config.members).unwrap_or(u32::MAX);
         Member {
@@ -316,8 +322,8 @@ impl Member {
             pump_due_ns: start.now_ns,
             received: false,
             notes: BTreeMap::new(),
-            peak_cluster_ns: now.cluster_ns,
-            stepped_back_to_ns: None,
+            peak_cluster: now.cluster,
+            stepped_back_to: None,
             steps: 0,
             no_peers: config.no_peers.contains(&start.index),
             unlisted: false,
@@ -356,8 +362,8 @@ impl Member {
     /// Both clocks at true time `now_ns`.
     pub fn now(&self, now_ns: u64) -> Now {
         Now {
-            mono_ns: self.clock.mono_ns(now_ns),
-            cluster_ns: self.clock.cluster_ns(now_ns),
+            mono: self.clock.mono(now_ns),
+            cluster: self.clock.cluster(now_ns),
         }
     }
 
@@ -392,7 +398,7 @@ impl Member {
         let (mut own, mut all, mut last) = (0, 0, None::<Interval>);
         self.node
             .each_record(local, key, &mut |slot, record| match record {
-                Record::Hits { hits, .. } if plan.epoch_of(slot.start_ns) == epoch => {
+                Record::Hits { hits, .. } if plan.epoch_of(slot.start) == epoch => {
                     all += u64::from(hits);
                     if last.replace(slot) != Some(slot) {
                         own += self
@@ -409,7 +415,7 @@ impl Member {
     /// What its table shows at true time `now_ns`.
     pub fn read(&self, rule: RuleIdx, key: Key, now_ns: u64) -> Option<Reading> {
         let rule = self.local(rule)?;
-        Some(self.table.read(rule, key, self.clock.cluster_ns(now_ns)))
+        Some(self.table.read(rule, key, self.clock.cluster(now_ns)))
     }
 
     /// How far it has caught up, as the driver's readiness check sees it. spec: rep-16
@@ -440,7 +446,7 @@ impl Member {
 
     /// Its clock jumps at true time `now_ns`, forward or back.
     pub fn step_clock(&mut self, now_ns: u64, by_ns: i64) {
-        self.peak_cluster_ns = self.peak_cluster_ns.max(self.clock.cluster_ns(now_ns));
+        self.peak_cluster = self.peak_cluster.max(self.clock.cluster(now_ns));
         match u64::try_from(by_ns) {
             Ok(forward_ns) => self.clock.jump(now_ns, forward_ns),
             Err(_) => self.clock.set_back(by_ns.unsigned_abs()),
@@ -471,7 +477,7 @@ impl Member {
     /// Starts a new driver on the same table, as when another nginx worker takes over.
     pub fn change_leader(&mut self, config: &WorldConfig, now_ns: u64) {
         self.identity.session += 1;
-        self.peak_cluster_ns = self.peak_cluster_ns.max(self.clock.cluster_ns(now_ns));
+        self.peak_cluster = self.peak_cluster.max(self.clock.cluster(now_ns));
         self.clock.keep_offset();
         let members = u32::try_from(config.members).unwrap_or(u32::MAX);
         // Reset generations and flags survive, as they do in nginx's zone.
@@ -517,7 +523,7 @@ impl Member {
         now_ns: u64,
         out: &mut Vec<(SocketAddr, Vec<u8>)>,
     ) -> u64 {
-        let early = self.received || self.schedule.is_due(now_ns);
+        let early = self.received || self.schedule.is_due(schedule_time(now_ns));
         if early && plant != Plant::LateTurns || now_ns >= self.pump_due_ns {
             self.turn(plant, now_ns);
         }
@@ -527,11 +533,7 @@ impl Member {
             .grants
             .turn(&self.table, &mut self.pump, &mut self.node, true, now);
         self.rulings.extend(rulings);
-        if self
-            .node
-            .next_deadline()
-            .is_some_and(|due| due <= now.mono_ns)
-        {
+        if self.node.next_deadline().is_some_and(|due| due <= now.mono) {
             self.node.handle(Input::Tick, now);
         }
         let mut buffer = [0u8; MAX_FRAME_BYTES];
@@ -544,17 +546,25 @@ impl Member {
             out.push((to, buffer[..length].to_vec()));
         }
         let (passes, rounds) = (self.pump.stats().scrub_passes, self.node.stats().rounds);
-        let grants_ns = self.grants.deadline_ns(&self.node);
-        let deadline = self.node.next_deadline().into_iter().chain(grants_ns).min();
-        let deadline_ns = deadline.map(|mono_ns| self.clock.when(mono_ns, now_ns));
-        let sleep = self.schedule.sleep(now_ns, passes, rounds, deadline_ns);
+        let grants_due = self.grants.deadline(&self.node);
+        let deadline = self
+            .node
+            .next_deadline()
+            .into_iter()
+            .chain(grants_due)
+            .min();
+        let deadline = deadline.map(|mono| schedule_time(self.clock.when(mono, now_ns)));
+        let sleep = self
+            .schedule
+            .sleep(schedule_time(now_ns), passes, rounds, deadline);
         if plant == Plant::LateTurns {
             // The poll that the schedule asks for is skipped, so it may lie in the past.
-            return sleep.until_ns.max(now_ns + MS);
+            return sleep.until.as_nanos().max(now_ns + MS);
         }
-        let sleep = self.begin_rest(sleep, deadline_ns, now_ns);
-        (self.pump_due_ns, self.wakeable) = (sleep.poll_ns, sleep.wakeable);
-        sleep.until_ns
+        let sleep = self.begin_rest(sleep, deadline, now_ns);
+        self.pump_due_ns = sleep.poll_at.as_nanos();
+        self.wakeable = sleep.wakeable;
+        sleep.until.as_nanos()
     }
 
     fn turn(&mut self, plant: Plant, now_ns: u64) {
@@ -565,12 +575,13 @@ impl Member {
             self.node.set_host_time(self.clock.host_ns(now_ns), now);
         }
         if plant == Plant::SkipKeys && self.rng.below(4) == 0 {
-            self.table.drain_dirty(1, now.cluster_ns, &mut |_| {});
+            self.table.drain_dirty(1, now.cluster, &mut |_| {});
         }
         let peers = self.node.peer_count();
         self.unpolled = Unpolled::new(peers);
-        self.schedule.start_poll(&self.allowance, peers, now_ns);
-        self.rest.start_poll(&self.idle, now_ns);
+        self.schedule
+            .start_poll(&self.allowance, peers, schedule_time(now_ns));
+        self.rest.start_poll(&self.idle, schedule_time(now_ns));
         self.pump.set_connection(Connection::Open);
         let turn = self.pump.turn(&self.table, &mut self.node, now);
         self.schedule.end_poll(turn.next_turn_ns.max(FULL_TURN_NS));
@@ -580,7 +591,7 @@ impl Member {
         while let Some(effect) = self.pump.poll_effect() {
             match effect {
                 Effect::ClockOffset { offset_ns, step } => {
-                    self.peak_cluster_ns = self.peak_cluster_ns.max(now.cluster_ns);
+                    self.peak_cluster = self.peak_cluster.max(now.cluster);
                     self.clock.set_offset(offset_ns);
                     self.steps += u64::from(step);
                 }

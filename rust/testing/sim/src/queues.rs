@@ -31,7 +31,7 @@ impl Holders {
         };
         let member = self.world.member(request.member);
         let charging = &mut Charging {
-            now_ns: member.clock.cluster_ns(self.world.now_ns()),
+            now: member.clock.cluster(self.world.now_ns()),
             record: &mut |_| {},
         };
         let adapter = &member.adapter();

@@ -15,7 +15,7 @@
 //!   `exponential` (`min_ns`, `mean_ns`, `most_ns`).
 //! - `clocks`: `wall_error_ns` and `drift_ppm`.
 //! - `node`, `pump`: tunables, named as in those crates' `limits.rs`.
-//! - `faults`, `orders`: `at_ns` and `do`. An order is `raise` (`member`, `limiter`) or `set`
+//! - `faults`, `orders`: `at_ns` and `do`. A command is `raise` (`member`, `limiter`) or `set`
 //!   (`member`, `flag`, `percent`).
 
 use std::path::{Path, PathBuf};
@@ -24,8 +24,8 @@ use gabion_rule::Algorithm;
 use gabion_table::{RawMem, Table};
 
 use crate::config::{Fault, MS, SECOND, Target, WorldConfig};
+use crate::control_commands::ControlCommand;
 use crate::member::sub_specs;
-use crate::orders::Order;
 
 /// Members a scenario may have.
 pub const MAX_MEMBERS: usize = 1_024;
@@ -174,7 +174,7 @@ fn check(config: &WorldConfig) -> Result<(), String> {
         within(&format!("{name}.from_ns"), load.from_ns, 0, load.until_ns)?;
     }
     let times = config.faults.iter().map(|fault| fault.0);
-    for at_ns in times.chain(config.orders.iter().map(|order| order.0)) {
+    for at_ns in times.chain(config.commands.iter().map(|command| command.0)) {
         within("at_ns", at_ns, 0, MAX_TIME_NS)?;
     }
     for (_, fault) in &config.faults {
@@ -260,8 +260,8 @@ fn named_members(config: &WorldConfig) -> Vec<usize> {
         _ => None,
     }));
     named.extend(config.faults.iter().flat_map(|(_, fault)| fault.members()));
-    named.extend(config.orders.iter().map(|(_, order)| {
-        let (Order::Raise { member, .. } | Order::Set { member, .. }) = *order;
+    named.extend(config.commands.iter().map(|(_, command)| {
+        let (ControlCommand::Raise { member, .. } | ControlCommand::Set { member, .. }) = *command;
         member
     }));
     named

@@ -5,8 +5,8 @@
 
 use crate::Violation;
 use crate::config::{Fault, SimRule, Target, WorldConfig};
+use crate::control_commands::ControlCommand;
 use crate::network::CALM;
-use crate::orders::Order;
 use crate::run::{SAME_TRACE, run_caught, run_twice};
 
 /// The default budget of runs.
@@ -42,7 +42,7 @@ pub fn shrink(config: WorldConfig, violation: Violation, tries_max: u32) -> Shru
     loop {
         let mut smaller = search.remove_chunks(|config| &mut config.faults);
         smaller |= search.remove_chunks(|config| &mut config.loads);
-        smaller |= search.remove_chunks(|config| &mut config.orders);
+        smaller |= search.remove_chunks(|config| &mut config.commands);
         smaller |= search.drop_members();
         smaller |= search.drop_rules();
         smaller |= search.shorten();
@@ -151,7 +151,7 @@ impl Search {
             && has_later(&self.best.config)
             && self.with(|config| {
                 config.faults.retain(|fault| fault.0 <= at_ns);
-                config.orders.retain(|order| order.0 <= at_ns);
+                config.commands.retain(|command| command.0 <= at_ns);
                 config.loads.retain(|load| load.from_ns <= at_ns);
                 let loads = config.loads.iter_mut();
                 loads.for_each(|load| load.until_ns = load.until_ns.min(at_ns));
@@ -269,17 +269,19 @@ fn without_member(config: &WorldConfig, gone: usize) -> WorldConfig {
     for (_, fault) in &mut config.faults {
         renumber(fault, gone, &at);
     }
-    config.orders.retain(|(_, order)| member_of(order) != gone);
-    for (_, order) in &mut config.orders {
-        let (Order::Raise { member, .. } | Order::Set { member, .. }) = order;
+    config
+        .commands
+        .retain(|(_, command)| member_of(command) != gone);
+    for (_, command) in &mut config.commands {
+        let (ControlCommand::Raise { member, .. } | ControlCommand::Set { member, .. }) = command;
         *member = at(*member);
     }
     config.members -= 1;
     config
 }
 
-fn member_of(order: &Order) -> usize {
-    let (Order::Raise { member, .. } | Order::Set { member, .. }) = *order;
+fn member_of(command: &ControlCommand) -> usize {
+    let (ControlCommand::Raise { member, .. } | ControlCommand::Set { member, .. }) = *command;
     member
 }
 

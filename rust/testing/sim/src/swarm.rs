@@ -4,8 +4,8 @@ use gabion_rule::{Algorithm, Pace, Sliding};
 
 use crate::clock::ClockFault;
 use crate::config::{Arrival, Fault, Keys, Load, MS, Plant, SECOND, SimRule, Target, WorldConfig};
+use crate::control_commands::ControlCommand;
 use crate::network::{CALM, Delay, LinkDelay, NetworkFault};
-use crate::orders::Order;
 use crate::rng::Rng;
 
 /// The approximate number of requests per scenario.
@@ -319,7 +319,7 @@ pub fn world(seed: u64, plant: Plant) -> WorldConfig {
     }
     // With an injected bug, keep other checkers from failing first.
     if plant == Plant::None {
-        config.orders = orders(&mut Rng::new(seed).fork(98), members, until_ns);
+        config.commands = control_commands(&mut Rng::new(seed).fork(98), members, until_ns);
     }
     if plant == Plant::None {
         paces(&mut config, &mut Rng::new(seed).fork(97));
@@ -356,22 +356,22 @@ fn paces(config: &mut WorldConfig, rng: &mut Rng) {
 }
 
 /// A few resets and flag changes, over two names, at random members and times.
-fn orders(rng: &mut Rng, members: usize, until_ns: u64) -> Vec<(u64, Order)> {
+fn control_commands(rng: &mut Rng, members: usize, until_ns: u64) -> Vec<(u64, ControlCommand)> {
     let count = rng.below(7);
     let one = |_| {
         let (member, name) = (rng.index(members), rng.below(2));
-        let order = match rng.below(2) {
-            0 => Order::Raise {
+        let command = match rng.below(2) {
+            0 => ControlCommand::Raise {
                 member,
                 limiter: name,
             },
-            _ => Order::Set {
+            _ => ControlCommand::Set {
                 member,
                 flag: name,
                 percent: rng.pick(&[None, Some(0), Some(40), Some(100)]),
             },
         };
-        (rng.between(0, until_ns), order)
+        (rng.between(0, until_ns), command)
     };
     (0..count).map(one).collect()
 }
@@ -445,13 +445,13 @@ fn adapt_to_plant(config: &mut WorldConfig) {
                 until_ns: 40 * SECOND,
             }];
         }
-        Plant::DeafToOrders => {
+        Plant::DeafToCommands => {
             config.faults.clear();
             config.no_peers.clear();
             config.authenticated = false;
             let (member, limiter) = (0, 7);
-            let order = Order::Raise { member, limiter };
-            config.orders.push((5 * SECOND, order));
+            let command = ControlCommand::Raise { member, limiter };
+            config.commands.push((5 * SECOND, command));
         }
         Plant::WholePart => {
             config.faults.clear();

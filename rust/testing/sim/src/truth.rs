@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, RuleIdx};
 
 /// Identifies one incarnation of a member, from a start with empty memory to its end.
 pub type Life = u32;
@@ -38,7 +38,7 @@ impl EpochTruth {
 #[derive(Clone, Debug, Default)]
 pub struct Truth {
     counters: BTreeMap<(RuleIdx, Key), BTreeMap<u64, EpochTruth>>,
-    /// Cluster time and hits of each admission by a token bucket.
+    /// Cluster time and hits of each admission by a token bucket, as the oracle takes them.
     logs: BTreeMap<(RuleIdx, Key), Vec<(u64, u32)>>,
 }
 
@@ -70,7 +70,8 @@ impl Truth {
     }
 
     /// Logs an admission by a token bucket. A slow clock does not date it before an earlier one.
-    pub(crate) fn log_hit(&mut self, rule: RuleIdx, key: Key, cluster_ns: u64, hits: u32) {
+    pub(crate) fn log_hit(&mut self, rule: RuleIdx, key: Key, now: ClusterTime, hits: u32) {
+        let cluster_ns = now.as_nanos();
         let log = self.logs.entry((rule, key)).or_default();
         log.push((
             log.last().map_or(cluster_ns, |last| last.0.max(cluster_ns)),

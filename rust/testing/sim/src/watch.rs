@@ -31,9 +31,7 @@ impl World {
             .is_some_and(|w| w.rule == rule && w.key_a == key.a);
         if watched {
             let state = &self.members[member];
-            let epoch = self
-                .plan(rule)
-                .epoch_of(state.clock.cluster_ns(self.now_ns));
+            let epoch = self.plan(rule).epoch_of(state.clock.cluster(self.now_ns));
             let at = self.now_ns;
             println!(
                 "{at:>12} member {member} life {} epoch {epoch}: {answer:?}",
@@ -54,7 +52,7 @@ impl World {
         if let Some((rule, key)) = found {
             let state = &self.members[member];
             let plan = self.plan(rule);
-            let now = plan.epoch_of(state.clock.cluster_ns(self.now_ns));
+            let now = plan.epoch_of(state.clock.cluster(self.now_ns));
             let oldest = now.saturating_sub(u64::from(plan.live_epochs()));
             for epoch in oldest..=now + 2 {
                 let view = (state.own(rule, key, epoch), state.remote(rule, key, epoch));

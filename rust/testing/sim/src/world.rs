@@ -20,10 +20,10 @@ use crate::adapter::Wakers;
 use crate::check::{Sample, Violation};
 use crate::clock::WORLD_UNIX_NS;
 use crate::config::{MS, Plant, SECOND, WorldConfig};
+use crate::control_commands::AcceptedCommand;
 use crate::inflict::SECOND_ADDRESS;
 use crate::member::{self, Identity, Member, Start};
 use crate::network::Network;
-use crate::orders::AcceptedCommand;
 use crate::rng::{Rng, Zipf};
 use crate::trace::Trace;
 use crate::truth::{Life, Truth};
@@ -55,7 +55,7 @@ pub(crate) enum Event {
     },
     Load(usize),
     Fault(usize),
-    Order(usize),
+    ControlCommand(usize),
     Sample(Box<Sample>),
     Recover(usize),
     Discover(usize),
@@ -233,9 +233,9 @@ impl World {
             let at_ns = self.config.faults[fault].0;
             self.push(at_ns, Event::Fault(fault));
         }
-        for order in 0..self.config.orders.len() {
-            let at_ns = self.config.orders[order].0;
-            self.push(at_ns, Event::Order(order));
+        for command in 0..self.config.commands.len() {
+            let at_ns = self.config.commands[command].0;
+            self.push(at_ns, Event::ControlCommand(command));
         }
         self.last_scenario_event = self.sequence;
         self.sequence += SCENARIO_EVENTS_MAX;
@@ -385,9 +385,9 @@ impl World {
                 let fault = self.config.faults[fault].1;
                 self.apply(fault);
             }
-            Event::Order(order) => {
-                let order = self.config.orders[order].1;
-                self.order(order);
+            Event::ControlCommand(command) => {
+                let command = self.config.commands[command].1;
+                self.execute(command);
             }
             Event::Sample(sample) => self.check_sample(&sample),
             Event::Recover(index) => self.on_recover(index),
@@ -421,12 +421,12 @@ impl World {
         }
         let mut out = std::mem::take(&mut self.out);
         let steps = self.members[index].steps;
-        let before_ns = self.members[index].clock.cluster_ns(self.now_ns);
+        let before = self.members[index].clock.cluster(self.now_ns);
         let due = self.members[index].serve(self.config.plant, self.now_ns, &mut out);
         if self.members[index].steps != steps {
             // Hits counted under the wrong clock may be in an epoch that all members discard.
             self.last_fault_ns = self.now_ns;
-            self.clock_changed(index, before_ns);
+            self.clock_changed(index, before);
             self.recent.stepped(self.now_ns);
         }
         for (to, bytes) in out.drain(..) {
@@ -515,7 +515,7 @@ impl World {
     pub fn known(&self, member: usize, rule: RuleIdx, n: u32) -> u64 {
         let plan = self.config.rules[usize::from(rule)].plan();
         let (held, key) = (&self.members[member], member::key(rule, n));
-        let now = plan.epoch_of(held.clock.cluster_ns(self.now_ns));
+        let now = plan.epoch_of(held.clock.cluster(self.now_ns));
         let oldest = now.saturating_sub(u64::from(plan.live_epochs()) - 1);
         (oldest..=now)
             .map(|epoch| held.own(rule, key, epoch) + held.remote(rule, key, epoch))

@@ -4,7 +4,7 @@
 
 use gabion_admit::Plan;
 use gabion_node::Bounds;
-use gabion_rule::{Key, Pace, RuleIdx, Sliding};
+use gabion_rule::{ClusterTime, Key, Pace, RuleIdx, Sliding};
 use gabion_sim::World;
 use gabion_sim::clock::WORLD_UNIX_NS;
 use gabion_sim::member::{Member, key};
@@ -105,14 +105,14 @@ impl<'w> Counter<'w> {
         })
     }
 
-    /// Epochs that count when a clock shows `cluster_ns`.
-    fn live(&self, cluster_ns: u64) -> std::ops::RangeInclusive<u64> {
-        let now = self.plan.epoch_of(cluster_ns);
+    /// Epochs that count when a clock shows `time`.
+    fn live(&self, time: ClusterTime) -> std::ops::RangeInclusive<u64> {
+        let now = self.plan.epoch_of(time);
         now.saturating_sub(u64::from(self.plan.live_epochs()) - 1)..=now
     }
 
-    fn truth(&self, cluster_ns: u64) -> u64 {
-        let live = self.live(cluster_ns);
+    fn truth(&self, time: ClusterTime) -> u64 {
+        let live = self.live(time);
         self.world.truth.window(self.rule, self.key, live)
     }
 
@@ -129,7 +129,7 @@ impl<'w> Counter<'w> {
     }
 
     fn own(&self, member: &Member) -> u64 {
-        let live = self.live(member.clock.cluster_ns(self.world.now_ns()));
+        let live = self.live(member.clock.cluster(self.world.now_ns()));
         live.map(|epoch| member.own(self.rule, self.key, epoch))
             .sum()
     }
@@ -193,7 +193,7 @@ fn member(counter: &Counter<'_>, member: &Member, bounds: &Bounds) -> [f64; MEMB
         state(member, now_ns),
         counter.used(member) as f64,
         counter.own(member) as f64,
-        counter.truth(now.cluster_ns) as f64,
+        counter.truth(now.cluster) as f64,
         reading.map_or(0.0, |reading| f64::from(reading.remaining)),
         bound.bound_hits as f64,
         bound.staleness_ns as f64,
@@ -207,7 +207,7 @@ fn member(counter: &Counter<'_>, member: &Member, bounds: &Bounds) -> [f64; MEMB
         sent.heard_frames as f64,
         sent.heard_bytes as f64,
         member.node.stats().cells as f64,
-        (i128::from(now.cluster_ns) - true_ns) as f64,
+        (i128::from(now.cluster.as_nanos()) - true_ns) as f64,
         member.clock.offset_ns() as f64,
         f64::from(member.life),
     ]
@@ -220,7 +220,7 @@ pub fn cluster(world: &World, bounds: &[Bounds], focus: Focus) -> Vec<f64> {
         return Vec::new();
     };
     let now_ns = world.now_ns();
-    let truth = counter.truth(WORLD_UNIX_NS.saturating_add(now_ns));
+    let truth = counter.truth(ClusterTime::from_nanos(WORLD_UNIX_NS).saturating_add(now_ns));
     let limit = u64::from(counter.plan.limit());
     let (mut least, mut greatest, mut unknown, mut bound) = (u64::MAX, 0, 0, 0u64);
     for (index, bounds) in (0..world.members()).zip(bounds) {
@@ -232,10 +232,7 @@ pub fn cluster(world: &World, bounds: &[Bounds], focus: Focus) -> Vec<f64> {
         let used = counter.used(member);
         least = least.min(used);
         greatest = greatest.max(used);
-        unknown = counter
-            .truth(now.cluster_ns)
-            .saturating_sub(used)
-            .max(unknown);
+        unknown = counter.truth(now.cluster).saturating_sub(used).max(unknown);
         let place = member.local(counter.rule).map(usize::from);
         if let Some(stated) = place.and_then(|place| bounds.rules.get(place)) {
             bound = bound.max(stated.bound_hits);

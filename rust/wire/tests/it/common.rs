@@ -489,7 +489,8 @@ pub fn varied_frames() -> Vec<(&'static str, Vec<u8>)> {
 
 /// A frame with one message of each kind.
 fn grants_frame(header: &Header, auth: Option<Auth<'_>>) -> Vec<u8> {
-    let (id, counter) = (300, (0x0102_0304_0506_0708, Key::new(1, 2)));
+    let id = 300;
+    let counter = (0x0102_0304_0506_0708, Key::new(1, 2));
     let messages = vec![
         Message::Ping,
         Message::Rule(counter.0),

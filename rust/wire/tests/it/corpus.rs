@@ -26,7 +26,8 @@ fn the_corpus_holds_every_generated_frame() {
 
 #[test]
 fn every_file_of_the_corpus_decodes_or_is_refused() {
-    let (mut valid, mut refused) = (0, 0);
+    let mut valid = 0;
+    let mut refused = 0;
     for entry in std::fs::read_dir(corpus()).unwrap() {
         let path = entry.unwrap().path();
         let bytes = std::fs::read(&path).unwrap();

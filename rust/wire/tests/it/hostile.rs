@@ -78,7 +78,8 @@ fn frames_from_a_capture_or_under_another_key_are_refused_by_name() {
         node: 9,
         session: 2,
     };
-    let (a, b) = (ring(KEY_A), ring(&KEY_B.replace("2:", "1:")));
+    let a = ring(KEY_A);
+    let b = ring(&KEY_B.replace("2:", "1:"));
     let frames = varied_frames();
     let find = |n: &str| {
         frames
@@ -88,7 +89,8 @@ fn frames_from_a_capture_or_under_another_key_are_refused_by_name() {
             .1
             .clone()
     };
-    let (signed, plain) = (find("signed"), find("lone-row"));
+    let signed = find("signed");
+    let plain = find("lone-row");
     assert_eq!(a.verify(&signed, &me), Ok(1));
     assert_eq!(b.verify(&signed, &me), Err(WireError::BadMac));
     assert_eq!(a.verify(&plain, &me), Err(WireError::NotSigned));
@@ -332,7 +334,8 @@ fn generations_and_flags_outside_their_bounds_are_refused_by_name() {
         let node = [node, 0, 0, 0, 0, 0, 0, 0];
         [&[7; 8][..], &version, &node, &[percent]].concat()
     };
-    let (one, late) = ([1, 0, 0, 0, 0, 0, 0, 0], [0, 0, 0, 0, 0, 0, 1, 0]);
+    let one = [1, 0, 0, 0, 0, 0, 0, 0];
+    let late = [0, 0, 0, 0, 0, 0, 1, 0];
     assert_eq!(check(&raw(K::Flags as u8, &flag(one, 1, 100))), Ok(()));
     assert_eq!(check(&raw(K::Flags as u8, &flag(one, 1, 0xff))), Ok(()));
     refused(

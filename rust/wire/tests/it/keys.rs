@@ -17,7 +17,8 @@ fn the_first_key_signs_and_all_are_accepted_through_a_rotation() {
     };
     let h = Header::new(1, 2, 3, 4);
     for pair in steps.windows(2) {
-        let (old, new) = (ring(&pair[0]), ring(&pair[1]));
+        let old = ring(&pair[0]);
+        let new = ring(&pair[1]);
         for (from, to) in [(&old, &new), (&new, &old), (&old, &old), (&new, &new)] {
             let auth = Auth {
                 ring: from,
@@ -28,7 +29,8 @@ fn the_first_key_signs_and_all_are_accepted_through_a_rotation() {
         }
     }
     // Skipping the middle steps fails with a specific error.
-    let (first, last) = (ring(&steps[0]), ring(&steps[3]));
+    let first = ring(&steps[0]);
+    let last = ring(&steps[3]);
     let (bytes, _) = write_frame(
         &h,
         &[],

@@ -40,7 +40,8 @@ proptest! {
         flip in any::<prop::sample::Index>(),
         bit in 0..8u8,
     ) {
-        let (signer, other) = (ring(KEY_A), ring(KEY_B));
+        let signer = ring(KEY_A);
+        let other = ring(KEY_B);
         let me = Receiver { node, session };
         let auth = Auth { ring: &signer, receiver: me };
         let (bytes, written) = write_frame(&h, &sections, Some(auth));

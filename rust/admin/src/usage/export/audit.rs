@@ -230,7 +230,7 @@ impl<A: Admin> Meters<'_, A> {
         let mut all = Vec::new();
         table.each_key(at, u64::MAX, |key| {
             let is_refund =
-                key == Key::REFUND_MARK || table.read_previous(at, key.refunded(), self.now_ns) > 0;
+                key == Key::REFUND_MARK || table.read_previous(at, key.refunded(), self.now) > 0;
             if !is_refund && seen.insert(key.a) {
                 all.push(self.used(limit, key, None));
             }

@@ -17,7 +17,6 @@ use super::customers::{Column, Customer, Customers};
 use crate::instance::Limit;
 use crate::service::Admin;
 use crate::usage::Meters;
-use crate::usage::period::SECOND_NS;
 
 /// Bounds the search for a key that has changed often in several lookups.
 const COMBINATIONS_MAX: usize = 4_096;
@@ -110,12 +109,12 @@ impl<A: Admin> Meters<'_, A> {
         Some(Candidate {
             hasher,
             columns: columns.collect(),
-            since_s: self.period.since_ns(&limit, self.now_ns) / SECOND_NS,
+            since_s: self.period.since(&limit, self.now).as_secs(),
             is_shared: rule
                 .descriptors
                 .iter()
                 .all(|part| part.key != customers.from.as_bytes()),
-            has_periods: self.period.span_ns(&limit, self.now_ns).is_some(),
+            has_periods: self.period.span(&limit, self.now).is_some(),
             is_cut_short: Cell::new(false),
             limit,
         })

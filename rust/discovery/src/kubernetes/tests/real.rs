@@ -19,7 +19,8 @@ async fn serve(fake: Fake, tls: Option<TlsAcceptor>) -> SocketAddr {
             let Ok((stream, _)) = listener.accept().await else {
                 return;
             };
-            let (fake, tls) = (fake.clone(), tls.clone());
+            let fake = fake.clone();
+            let tls = tls.clone();
             tokio::spawn(async move {
                 let service = hyper::service::service_fn(move |request| {
                     std::future::ready(fake.handle::<hyper::body::Incoming>(&request))

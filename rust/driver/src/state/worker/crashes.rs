@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::{fs, io};
 
-use super::{SECOND_NS, Worker};
+use super::Worker;
 use crate::state::access::Moment;
 use crate::state::format::Header;
 use crate::state::runs::{self, Marker};
@@ -13,7 +13,7 @@ use crate::state::store;
 
 /// The second before which a save at `moment` has every hit. The pump may lack the very latest.
 fn saved_s(moment: Moment) -> u64 {
-    (moment.now.cluster_ns / SECOND_NS).saturating_sub(1)
+    moment.now.cluster.as_secs().saturating_sub(1)
 }
 
 impl Worker {

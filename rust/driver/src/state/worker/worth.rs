@@ -34,7 +34,7 @@ impl Worker {
             return Ok(true);
         }
         let needed_until_s = self.node.call(|node, _| node.needed_until_s())?;
-        if needed_until_s > moment.now.cluster_ns / SECOND_NS + least_s {
+        if needed_until_s > moment.now.cluster.as_secs() + least_s {
             return Ok(true);
         }
         // The operator should learn of a read-only directory before there are quotas to lose.
@@ -47,7 +47,7 @@ impl Worker {
     /// The earliest expiry that the file may state, whatever the node has.
     pub(super) fn least_until_s(&self, moment: Moment) -> u64 {
         if self.is_default && self.has_leases() {
-            moment.now.cluster_ns / SECOND_NS + LEASES_KEPT_S
+            moment.now.cluster.as_secs() + LEASES_KEPT_S
         } else {
             0
         }

@@ -18,7 +18,7 @@ use gabion::proxy::{Config, Source};
 use gabion_support::sync::lock;
 
 use super::{Selection, conflicts};
-use crate::members::{keeper, with_hosted};
+use crate::members::{reconciler, with_hosted};
 
 /// Returns the closure that makes a member's configuration at each reload. `is_new` means that the
 /// member runs another selection so far, so the first reload must apply even if an edit is refused.
@@ -29,7 +29,7 @@ pub(in crate::members) fn source(name: &str, selection: Selection, is_new: bool)
 }
 
 struct Reloader {
-    /// The selection that the keeper thread has chosen from the filters. Each accepted edit has
+    /// The selection that the reconciler thread has chosen from the filters. Each accepted edit has
     /// taken its old version's position.
     selection: Selection,
     /// Whether the member has yet to get this selection. The first reload clears it.
@@ -145,28 +145,28 @@ fn check(old: &Selection, new: &Selection) -> Result<Config, String> {
             continue;
         }
         for (other_before, other) in old.all().zip(new.all()) {
-            // A version with the same fingerprint has the same policy, so it is no rival. Nor is a
-            // version that shared a domain before the edit, since those two were accepted because
-            // one replaces the other.
-            let is_rival = before.config.fingerprint != other.config.fingerprint
+            // A version with the same fingerprint has the same policy, so it cannot conflict. Nor
+            // can a version that shared a domain before the edit, since the two versions were
+            // accepted because one replaces the other.
+            let may_conflict = before.config.fingerprint != other.config.fingerprint
                 && before.domains.is_disjoint(&other_before.domains);
-            if is_rival {
+            if may_conflict {
                 conflicts::check_domains(edited, other, false)?;
             }
         }
     }
     // An edit can give a standby, which had no rules in effect, a domain of its own.
     let mut running = Selection::of(new.all());
-    // The keeper has worked these two out from all filters, so `Selection::of` leaves them empty.
-    // They are the attributes that are no longer shared, and a warning for the operator.
+    // The reconciler has worked these two out from all filters, so `Selection::of` leaves them
+    // empty. They are the attributes that are no longer shared, and a warning for the operator.
     running.retired.clone_from(&new.retired);
     running.disagreement.clone_from(&new.disagreement);
     running.join()
 }
 
-/// Gives each filter the latest version of its text, and wakes the keeper thread, since the edit
-/// can call for another selection. That is done before the edit applies, since Envoy's next update
-/// must be checked against the edit.
+/// Gives each filter the latest version of its text, and wakes the reconciler thread, since the
+/// edit can call for another selection. That is done before the edit applies, since Envoy's next
+/// update must be checked against the edit.
 fn give_to_filters(name: &str, selection: &Selection) {
     let with_file = selection.all().filter(|version| version.config.has_file);
     let latest = BTreeMap::from_iter(with_file.map(|version| (version.text_id(), version)));
@@ -183,5 +183,5 @@ fn give_to_filters(name: &str, selection: &Selection) {
             }
         }
     });
-    keeper::wake();
+    reconciler::wake();
 }

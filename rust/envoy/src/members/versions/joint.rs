@@ -10,22 +10,22 @@ use gabion::proxy::Footprint;
 
 use crate::members::Entry;
 
-/// The positions of the filters that have had no request, but share a change with a reached filter.
-/// `accepted` has the newest filter first, and `are_reached` has an entry for each filter.
-pub(super) fn followers(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize> {
+/// The positions of the filters that have had no request, but share a change with an active filter.
+/// `accepted` has the newest filter first, and `are_active` has an entry for each filter.
+pub(super) fn filters_to_activate_together(accepted: &[Entry], are_active: &[bool]) -> Vec<usize> {
     // For each set of domains: its newest filter, and the newest that has had a request.
     let mut newest = BTreeMap::new();
     let mut serving = BTreeMap::new();
-    let mut reached = Vec::new();
+    let mut active = Vec::new();
     for (index, entry) in accepted.iter().enumerate() {
         let domains = &entry.version.domains;
         newest.entry(domains).or_insert(index);
-        if are_reached[index] {
+        if are_active[index] {
             serving.entry(domains).or_insert(index);
-            reached.push(entry);
+            active.push(entry);
         }
     }
-    let mut followers = Vec::new();
+    let mut together = Vec::new();
     for (domains, old) in serving {
         let new = newest[domains];
         let before = accepted[old].version.footprint();
@@ -33,8 +33,8 @@ pub(super) fn followers(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize> 
         // The old filter may go on serving, and would then run the new rules. So the two filters
         // must be equal apart from their policy, and the new rules must need no further binding.
         if new == old
-            || accepted[new].version.config.frame_fingerprint
-                != accepted[old].version.config.frame_fingerprint
+            || accepted[new].version.config.non_policy_fingerprint
+                != accepted[old].version.config.non_policy_fingerprint
             || after.needs_more_than(before)
         {
             continue;
@@ -42,16 +42,16 @@ pub(super) fn followers(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize> 
         let changed = after.attributes_unlike(before);
         let is_joint = changed.iter().any(|name| {
             // Only a filter of the same or a later update can be part of the change.
-            let mut partners = reached
+            let mut partners = active
                 .iter()
                 .take_while(|entry| entry.update >= accepted[new].update);
             partners.any(|entry| shares_change(entry.version.footprint(), name, before))
         });
         if is_joint {
-            followers.push(new);
+            together.push(new);
         }
     }
-    followers
+    together
 }
 
 /// Whether `policy` is part of a change of the attribute `name`: it reads the attribute from other

@@ -17,7 +17,7 @@ const SETTINGS_DIFFER: &str = "filters of this name have different member settin
 /// The two candidates. They are alike once every new filter has had a request.
 #[derive(Clone, Default)]
 pub(in crate::members) struct Transition {
-    /// Prefers the reached filters, and normally runs.
+    /// Prefers the active filters, and normally runs.
     by_precedence: Selection,
     /// What Envoy would have after a restart. It runs if the member has no room for the other
     /// candidate. Its conflicts are reported now, so that they do not first appear at the restart.
@@ -34,8 +34,8 @@ impl Transition {
         }
     }
 
-    /// Whether both have the same candidates, parsed from the same texts, so that the keeper has
-    /// nothing to do.
+    /// Whether both have the same candidates, parsed from the same texts, so that the reconciler
+    /// has nothing to do.
     pub(in crate::members) fn is_like(&self, other: &Transition) -> bool {
         let is_same = |a: &Selection, b: &Selection| a.is_like(b) && texts(a) == texts(b);
         is_same(&self.by_precedence, &other.by_precedence) && is_same(&self.newest, &other.newest)

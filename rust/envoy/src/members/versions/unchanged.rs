@@ -1,21 +1,21 @@
 //! Lets the filters that an update leaves as they were serve at once.
 //!
 //! An update makes all filters of a listener again, even the unchanged filters. If each first
-//! request woke the keeper, the cost of an update would grow with the square of their number.
+//! request woke the reconciler, the cost of an update would grow with the square of their number.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::members::Entry;
 
 /// The positions of the filters whose first request is still to come, and could change nothing: a
-/// filter with the same text is reached, and no change of their domains is pending. `are_reached`
+/// filter with the same text is active, and no change of their domains is pending. `are_active`
 /// has an entry for each filter in `accepted`.
-pub(super) fn successors(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize> {
-    if !are_reached.contains(&false) {
+pub(super) fn successors(accepted: &[Entry], are_active: &[bool]) -> Vec<usize> {
+    if !are_active.contains(&false) {
         return Vec::new();
     }
     // `accepted` is newest first. `serving` gets the texts that have had a request, `newest` the
-    // newest filter of each domain, `served` the domains of reached filters, and `pending` the
+    // newest filter of each domain, `served` the domains of active filters, and `pending` the
     // domains whose newest filter differs from an older one that may still serve.
     let mut serving = BTreeSet::new();
     let mut newest = BTreeMap::new();
@@ -27,7 +27,7 @@ pub(super) fn successors(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize>
         if !entry.version.has_settings_of(&accepted[0].version) {
             return Vec::new();
         }
-        if are_reached[index] {
+        if are_active[index] {
             serving.insert(entry.version.text_id());
         }
         for domain in &entry.version.domains {
@@ -35,7 +35,7 @@ pub(super) fn successors(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize>
             if served.contains(domain) {
                 continue;
             }
-            if are_reached[index] {
+            if are_active[index] {
                 served.insert(domain);
             }
             // A domain is not pending as long as its filters have the same text as its newest.
@@ -62,7 +62,7 @@ pub(super) fn successors(accepted: &[Entry], are_reached: &[bool]) -> Vec<usize>
             .domains
             .iter()
             .any(|domain| pending.contains(domain));
-        if !are_reached[index] && !is_pending && serving.contains(&entry.version.text_id()) {
+        if !are_active[index] && !is_pending && serving.contains(&entry.version.text_id()) {
             successors.push(index);
         }
     }

@@ -112,8 +112,8 @@ impl<'r> Known<'r> {
 }
 
 impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> Source<'x> for Inputs<'_, 'r, R> {
-    fn raw(&self, slot: u16) -> Found<'x> {
-        self.found(slot)
+    fn raw(&self, source: u16) -> Found<'x> {
+        self.found(source)
     }
 
     /// Reads the attribute with this index among the raw attributes of all domains. `by_source`
@@ -210,9 +210,9 @@ fn derived_address<'v>(
     scope.client_name()?;
     // The resolver borrows the values that it reads, so each is kept in a cell here.
     let kept: [OnceCell<Option<Cow<'v, [u8]>>>; READS_MAX] = Default::default();
-    let source = |slot| {
+    let source = |index| {
         let free = kept.iter().find(|cell| cell.get().is_none());
-        let (Some(free), Ok(name)) = (free, str::from_utf8(table.sources().name(slot))) else {
+        let (Some(free), Ok(name)) = (free, str::from_utf8(table.sources().name(index))) else {
             return Found::Failed;
         };
         let read = free.get_or_init(|| value(name));

@@ -6,7 +6,7 @@ use gabion_observe::verdict_log::logs_decisions;
 use gabion_pipeline::lifecycle::{End, Estimate, reports};
 use gabion_pipeline::stats::Cause;
 use gabion_pipeline::{Batch, Entry, Finding, ReferenceMode, Summary};
-use gabion_rule::Scan;
+use gabion_rule::{ClusterTime, Scan};
 
 use super::call::{Call, Caller, Descriptor};
 use super::select::{STATUS, Selecting, statuses};
@@ -28,8 +28,8 @@ const MAYBE_NOT_ADMITTED: [&[u8]; 2] = [b"429", b"0"];
 pub struct Findings<'f> {
     /// The findings, in the order of the descriptors.
     pub summary: &'f Summary<'f>,
-    /// The cluster time of the decision. It is set at least for a call with [`Call::reference`].
-    pub now_ns: Option<u64>,
+    /// The time of the decision. It is set at least for a call with [`Call::reference`].
+    pub now: Option<ClusterTime>,
 }
 
 /// The time for which a rule with `delay` holds an admitted call back.
@@ -193,9 +193,9 @@ impl<T, F: Fn(Findings<'_>) -> T> Respond for &Responding<'_, F> {
         for finding in summary.findings() {
             budget::observe(policy, finding);
         }
-        let now_ns = None;
+        let now = None;
         Outcome::Decided(Verdict {
-            response: (self.respond)(Findings { summary, now_ns }),
+            response: (self.respond)(Findings { summary, now }),
             is_denied: false,
             delay: None,
             is_partial: false,
@@ -203,22 +203,22 @@ impl<T, F: Fn(Findings<'_>) -> T> Respond for &Responding<'_, F> {
     }
 
     #[inline]
-    fn decided(self, request: &Request<'_>, summary: &Summary<'_>, now_ns: u64) -> Outcome<T> {
+    fn decided(self, request: &Request<'_>, summary: &Summary<'_>, now: ClusterTime) -> Outcome<T> {
         let rules = &request.policy.ruleset.rules;
         let mut delay = None;
         if !summary.denied
             && rules.any_delays()
             && let Some(longest) = request.policy.longest_delay(summary)
         {
-            request.record_delay(self.reporter, longest, now_ns);
+            request.record_delay(self.reporter, longest, now);
             delay = Some(Delay {
                 rule: rules.rules()[usize::from(longest.check.rule)].name.clone(),
                 length: Duration::from_nanos(longest.ns),
             });
         }
-        let now_ns = Some(now_ns);
+        let now = Some(now);
         Outcome::Decided(Verdict {
-            response: (self.respond)(Findings { summary, now_ns }),
+            response: (self.respond)(Findings { summary, now }),
             is_denied: summary.denied,
             delay,
             is_partial: false,

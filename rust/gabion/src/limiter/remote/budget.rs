@@ -89,7 +89,7 @@ fn warn(policy: &Policy, check: &Check) {
         return;
     }
     let throttle = &policy.state(check.rule).budget.warning;
-    if throttle.pass(gabion_driver::monotonic_ns()) {
+    if throttle.pass(gabion_driver::monotonic_now()) {
         tracing::warn!(
             event = "overdraft_needed",
             rule = rule.name,

@@ -1,6 +1,6 @@
 //! Selects the rules or the limit override of each descriptor in a call.
 
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_observe::overrides::Override;
 use gabion_observe::unmatched::Unmatched;
 use gabion_pipeline::stats::Cause;
@@ -142,8 +142,8 @@ impl<'s> Selecting<'s> {
             domain: self.call.domain,
             entries,
         };
-        let table = (ruleset.counters.as_deref()?, rule);
-        let (key, _) = wanted.keys(&ruleset.hasher, table, self.services.clock.now_ns());
+        let table = ruleset.counters.as_deref()?;
+        let (key, _) = wanted.keys(&ruleset.hasher, table, rule, self.services.clock.now());
         Some(Applies {
             rule,
             key,
@@ -159,7 +159,7 @@ impl<'s> Selecting<'s> {
     fn warn_if_stray_status(&self, entries: &[Entry<'_>]) {
         static THROTTLE: Throttle = Throttle::new();
         let is_word = |status: &[u8]| status.first().is_some_and(u8::is_ascii_alphabetic);
-        if !statuses(entries).any(is_word) || !THROTTLE.pass(monotonic_ns()) {
+        if !statuses(entries).any(is_word) || !THROTTLE.pass(monotonic_now()) {
             return;
         }
         let domain = self.call.domain;
@@ -187,7 +187,7 @@ pub(super) fn statuses<'e>(entries: &'e [Entry<'e>]) -> impl Iterator<Item = &'e
 #[cold]
 fn warn_if_unexpanded(entries: &[Entry<'_>]) {
     static THROTTLE: Throttle = Throttle::new();
-    if statuses(entries).any(|status| status.starts_with(b"%")) && THROTTLE.pass(monotonic_ns()) {
+    if statuses(entries).any(|status| status.starts_with(b"%")) && THROTTLE.pass(monotonic_now()) {
         tracing::warn!(
             event = "status_not_expanded",
             "Envoy did not fill in a response's status, so rules with charge count nothing; use \

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use gabion_pipeline::lifecycle::{Estimate, First, delay_first};
-use gabion_rule::Key;
+use gabion_rule::{ClusterTime, Key};
 
 use super::OpenRequest;
 use crate::limiter::decision::{Decision, Earlier};
@@ -45,7 +45,7 @@ impl Request<'_> {
         batch: &mut Batch,
         open: &mut OpenRequest,
         estimate: Estimate,
-        now_ns: u64,
+        now: ClusterTime,
     ) {
         if let Some(delayed) = &open.delayed {
             let is_first = delayed.stage == Stage::Undecided;
@@ -64,7 +64,7 @@ impl Request<'_> {
         // rules that reserve a cost. `false` says that the request has no queue outside this batch.
         // With `First::Delay`, it has left only the rules with `delay` in the batch.
         estimate.apply(batch);
-        if delay_first(batch, self, false, now_ns) == First::Delay {
+        if delay_first(batch, self, false, now) == First::Delay {
             open.delayed = Some(Box::new(Delayed {
                 keys: batch.checks.iter().map(|check| check.key).collect(),
                 stage: Stage::Undecided,

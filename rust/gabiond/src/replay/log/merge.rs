@@ -17,6 +17,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::rc::Rc;
 
+use gabion_rule::ClusterTime;
 use serde::Serialize;
 
 use super::format::{ENVOY_NAME, Parser, is_from_cloud};
@@ -118,7 +119,7 @@ fn locate(log: &str, line: u64, text: &[u8]) -> String {
 }
 
 /// Receives the time and record of a request.
-type Take<'t> = &'t mut dyn FnMut(u64, &[u8]) -> Result<(), String>;
+type Take<'t> = &'t mut dyn FnMut(ClusterTime, &[u8]) -> Result<(), String>;
 
 impl Logs {
     /// `is_spread` spaces the requests of a whole-second timestamp evenly over that second.
@@ -165,12 +166,13 @@ impl Logs {
         })
     }
 
-    /// Passes the time and record of each request to `take`, in time order.
+    /// Passes the time and record of each request to `take`, in time order. The logs' own time
+    /// stands in for cluster time.
     pub(in crate::replay) fn read(
         mut self,
         reorder_ns: u64,
         progress: &mut Progress,
-        mut take: impl FnMut(u64, &[u8]) -> Result<(), String>,
+        mut take: impl FnMut(ClusterTime, &[u8]) -> Result<(), String>,
     ) -> Result<Input, String> {
         if self.paths.len() <= OPEN_LOGS {
             self.read_side_by_side(reorder_ns, progress, &mut take)?;
@@ -325,7 +327,10 @@ impl Logs {
     fn pass_on(&self, mut second: Second, take: Take<'_>) -> Result<(), String> {
         self.sort(&mut second);
         for request in second.requests {
-            take(request.time_ns, &second.records[request.record])?;
+            take(
+                ClusterTime::from_nanos(request.time_ns),
+                &second.records[request.record],
+            )?;
         }
         Ok(())
     }

@@ -187,7 +187,8 @@ discovery.self_addr | pod"#;
 fn a_bad_setting_is_refused_with_its_key_and_advice() {
     for row in ERRORS.replace("LONG", &"x".repeat(200)).lines().skip(1) {
         let cells = Vec::from_iter(row.split(" | "));
-        let (path, value) = (cells[0], cells[1]);
+        let path = cells[0];
+        let value = cells[1];
         let yaml = match path.split_once('.') {
             None => format!("{path}: {value}"),
             Some(("gossip", key)) => format!("gossip: {{{key}: {value}, bind: ':1'}}"),
@@ -398,10 +399,8 @@ fn a_registrys_block_is_checked_and_expanded_to_a_policy_that_gives_the_same_rul
     }
     let native = scratch.file("native.yaml", &written);
     assert_eq!(expand(&native), written);
-    let (one, other) = (
-        Config::load(&path, &Variables::default()).unwrap(),
-        Config::load(&native, &Variables::default()).unwrap(),
-    );
+    let one = Config::load(&path, &Variables::default()).unwrap();
+    let other = Config::load(&native, &Variables::default()).unwrap();
     let digests = |config: &Config| -> Vec<_> {
         let rules = config.rules.rules().iter();
         rules.map(|rule| (rule.identity(), rule.digest())).collect()

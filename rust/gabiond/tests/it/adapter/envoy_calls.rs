@@ -32,7 +32,8 @@ async fn connect(member: &Member) -> SendRequest<Bytes> {
 fn body(key: &[u8], encoding: &str) -> Bytes {
     let mut call = call("d k=");
     call.descriptors[0].entries[0].value = key.to_vec().into();
-    let (plain, mut packed) = (call.encode_to_vec(), Vec::new());
+    let plain = call.encode_to_vec();
+    let mut packed = Vec::new();
     match encoding {
         "gzip" => GzEncoder::new(&mut packed, Compression::fast()).write_all(&plain),
         "deflate" => ZlibEncoder::new(&mut packed, Compression::fast()).write_all(&plain),
@@ -85,7 +86,8 @@ async fn verdicts(client: &SendRequest<Bytes>, headers: &[(&str, &str)], body: B
 async fn no_header_that_envoy_accepts_lifts_a_limit() {
     let member = Member::start(RULES);
     let client = connect(&member).await;
-    let (long, longest) = ("b".repeat(17_000), "0".repeat(8 << 20));
+    let long = "b".repeat(17_000);
+    let longest = "0".repeat(8 << 20);
     let names = Vec::from_iter((0..5_000).map(|n| format!("x-{n}")));
     let cases = [
         vec![("tracestate", &*long), ("baggage", &*long)],
@@ -124,7 +126,8 @@ async fn compressed_messages_are_decided_and_bounded_by_their_full_size() {
 #[tokio::test]
 async fn any_number_of_oversized_messages_is_denied_to_either_client_on_one_connection() {
     let member = Member::start(&format!("server: {{max_request_bytes: 1k}}\n{RULES}"));
-    let (client, large) = (connect(&member).await, body(&[0; 40_000], ""));
+    let client = connect(&member).await;
+    let large = body(&[0; 40_000], "");
     for headers in [&[][..], &[GOOGLE]] {
         let calls = (0..1_100).map(|_| send(&client, SERVICE_NAME, headers, large.clone()));
         let answers = futures_util::future::join_all(calls).await;
@@ -208,7 +211,8 @@ async fn a_call_without_a_verdict_is_counted_and_logged_with_the_remedy() {
     let config = "server: {max_request_bytes: 1k, max_header_bytes: 4k}\n";
     let member = Member::start(&format!("{config}{RULES}"));
     let client = connect(&member).await;
-    let (v3, v2) = (SERVICE_NAME, SERVICE_NAME.replace("v3", "v2"));
+    let v3 = SERVICE_NAME;
+    let v2 = SERVICE_NAME.replace("v3", "v2");
     for (service, header, body, status) in [
         (v3, ("grpc-encoding", "gzip"), body(b"a", "wrong"), "13"),
         (v3, ("grpc-encoding", "zstd"), body(b"a", "zstd"), "12"),

@@ -55,7 +55,8 @@ fn all_three_listeners_give_the_same_answer_from_one_counter() {
 - {{name: ip, domain: edge, descriptors: [{{key: remote_address}}], rate: 3r/h, raw_body: '<no/>',
    raw_body_type: text/xml, raw_headers: {{x-why: busy, content-language: en}}}}"
     ));
-    let (request, grpc) = ("192.0.2.1 GET /", "edge remote_address=192.0.2.1");
+    let request = "192.0.2.1 GET /";
+    let grpc = "edge remote_address=192.0.2.1";
     let json = || {
         let entries = json!([{"key": "remote_address", "value": "192.0.2.1"}]);
         let body = json!({"domain": "edge", "descriptors": [{"entries": entries}]}).to_string();
@@ -67,7 +68,9 @@ fn all_three_listeners_give_the_same_answer_from_one_counter() {
     assert_eq!(allowed.number("x-ratelimit-remaining"), 2);
     assert_eq!(json().header("x-ratelimit-remaining"), Some("1"));
     assert_eq!(member.left(grpc), 0);
-    let (expected, denied, json) = (member.hit(grpc), ask_with(&member, request, ""), json());
+    let expected = member.hit(grpc);
+    let denied = ask_with(&member, request, "");
+    let json = json();
     assert_eq!(
         (denied.status, &*denied.body, json.status),
         (429, "<no/>", 429)
@@ -327,7 +330,8 @@ fn the_example_for_ingress_nginx_does_what_its_annotations_did() {
     };
     let start = std::time::Instant::now();
     let admitted = (0..1_000).take_while(|_| status("198.51.100.1", "shop.example") == 200);
-    let (admitted, refilled) = (admitted.count() as u64, start.elapsed().as_secs());
+    let admitted = admitted.count() as u64;
+    let refilled = start.elapsed().as_secs();
     assert!((301..=301 + refilled).contains(&admitted), "{admitted}");
     wait_for("a 503", || status("198.51.100.1", "shop.example") == 503);
     let allowed = member.counts("shop_rpm")["allowed"].clone();

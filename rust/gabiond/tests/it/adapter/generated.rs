@@ -61,8 +61,10 @@ fn contents(folder: &Path) -> BTreeMap<OsString, Vec<u8>> {
 
 #[test]
 fn the_generated_protocol_code_is_current() {
-    let (root, fresh) = (Path::new(env!("CARGO_MANIFEST_DIR")), Scratch::new());
-    let (proto, committed) = (root.join("proto"), root.join("generated"));
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let fresh = Scratch::new();
+    let proto = root.join("proto");
+    let committed = root.join("generated");
     if should_write() {
         generate(&proto, &committed);
     }

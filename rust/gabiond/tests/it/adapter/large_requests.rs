@@ -13,11 +13,15 @@ const PICKED: &str = "- {name: user, domain: d, match: request, rate: 2r/h, \
 
 /// How many of five such requests are admitted; nothing may fail open.
 fn admitted(rules: &str, descriptors: Vec<RateLimitDescriptor>) -> usize {
-    let (member, request) = (in_process(rules), request("d", descriptors));
+    let member = in_process(rules);
+    let request = request("d", descriptors);
     let service = member.service();
-    let passed = (0..5)
-        .filter(|_| service.answer(&request).overall_code() == Code::Ok)
-        .count();
+    let mut passed = 0;
+    for _ in 0..5 {
+        if service.answer(&request).overall_code() == Code::Ok {
+            passed += 1;
+        }
+    }
     assert_eq!(
         Cause::ALL.map(|cause| member.limiter().tally().of_cause(cause)),
         [0; 17]

@@ -77,7 +77,8 @@ fn overrides_are_listed_kept_across_a_reload_and_reset_one_by_one() {
 fn an_override_applies_without_a_rule_and_reports_its_unit() {
     let member = Member::start("limits: []\n");
     for (name, hours) in [("hour", 1), ("day", 24), ("month", 720), ("year", 8_760)] {
-        let (unit, denied) = (name.to_uppercase(), format!("override:{name} 0 OVER"));
+        let unit = name.to_uppercase();
+        let denied = format!("override:{name} 0 OVER");
         assert_eq!(member.code(&format!("any a=x,b=y@1/{unit}")), OK);
         let answer = member.expect(&format!("any b=y,a=x@1/{unit}"), &denied);
         assert_eq!(limit(&answer), (1, Unit::from_str_name(&unit).unwrap()));

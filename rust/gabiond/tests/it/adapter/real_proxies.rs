@@ -102,7 +102,8 @@ impl Site {
         let config = read("gabiond.yaml").replace(":9090", ":0");
         // The tests read counters through gRPC.
         let config = config.replace("envoy_bind: off", "envoy_bind: 127.0.0.1:0");
-        let (member, scratch) = (Member::start_with(&config, &[]), Scratch::new());
+        let member = Member::start_with(&config, &[]);
+        let scratch = Scratch::new();
         wait_for("gabiond is ready", || member.get("/readyz").0 == 200);
         for name in recipe.files {
             scratch.file(name.rsplit('/').next().unwrap(), &read(name));
@@ -272,7 +273,8 @@ fn an_oversized_or_malformed_request_is_not_admitted(recipe: &Recipe) {
     let config = site.member.config().replace("1000r/h", "1r/h");
     site.member.reload(&config);
     assert_eq!(site.request(2, "GET /", "").status, 200);
-    let (served, mut requests) = (site.upstream.served(), Vec::new());
+    let served = site.upstream.served();
+    let mut requests = Vec::new();
     // Around the proxies' own limits: HAProxy's buffer, and Go's 1 MiB plus 4 KiB.
     let near = |limit: usize| (limit - 1_200..limit + 200).step_by(100);
     let sizes = near(64 << 10).chain(near(1_052_672)).chain([500_000]);

@@ -65,7 +65,8 @@ fn get_over(path: &Path, what: &str) -> String {
 #[tokio::test]
 async fn both_ports_can_be_unix_sockets_that_are_removed_on_exit() {
     let files = Scratch::new();
-    let (envoy, admin) = (files.0.join("e.sock"), files.0.join("a.sock"));
+    let envoy = files.0.join("e.sock");
+    let admin = files.0.join("a.sock");
     let config = format!(
         "envoy_bind: unix:{}\nadmin_bind: unix://{}\nserver: {{socket_mode: 0600}}\n{RULES}",
         text(&envoy),

@@ -24,7 +24,8 @@ pub fn call(text: &str) -> RateLimitRequest {
         let refund = entries.strip_prefix('-');
         let entries = refund.unwrap_or(entries).split_terminator(',');
         let mut one = descriptor(&Vec::from_iter(entries.map(|e| e.split_once('=').unwrap())));
-        (one.hits_addend, one.is_negative_hits) = (hits, refund.is_some());
+        one.hits_addend = hits;
+        one.is_negative_hits = refund.is_some();
         one.limit = limit.split_once('/').map(|(n, unit)| RateLimitOverride {
             requests_per_unit: n.parse().unwrap(),
             unit: RateLimitUnit::from_str_name(unit).unwrap().into(),

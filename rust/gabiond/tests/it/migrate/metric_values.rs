@@ -57,7 +57,8 @@ fn metric_settings_of_the_reference_service_give_each_value_its_series() {
     member.hit("shop plain=p");
     let allowed = series(&member, "gabion_rule_value_allowed_total");
     let denied = series(&member, "gabion_rule_value_denied_total");
-    let (nested, wide) = ("route.method.subject".to_owned(), "tenant".to_owned());
+    let nested = "route.method.subject".to_owned();
+    let wide = "tenant".to_owned();
     let api = (nested.clone(), "route=api,method=GET".to_owned());
     assert_eq!(
         (allowed[&api], denied[&api]),

@@ -192,10 +192,8 @@ fn a_wrong_variable_is_named() {
         let output = command(&dir, "ratelimit", env)
             .args(["check", "--reference-env"])
             .output();
-        let (error, name) = (
-            ended_with(&output.unwrap(), 1),
-            env.split('=').next().unwrap(),
-        );
+        let error = ended_with(&output.unwrap(), 1);
+        let name = env.split('=').next().unwrap();
         assert!(error.contains(&format!("variable {name}: ")), "{error}");
     }
 }
@@ -221,7 +219,8 @@ async fn statistics_are_not_named_after_a_credential_that_a_rule_names() {
 
 #[tokio::test]
 async fn a_broken_file_keeps_rules_and_counts_and_client_text_stays_text() {
-    let (dir, statsd) = (Scratch::new(), UdpSocket::bind("127.0.0.1:0").unwrap());
+    let dir = Scratch::new();
+    let statsd = UdpSocket::bind("127.0.0.1:0").unwrap();
     let env = format!(
         "LOG_LEVEL=info USE_PROMETHEUS=true PROMETHEUS_ADDR=127.0.0.1:0 PROMETHEUS_PATH=/m \
          USE_DOG_STATSD=true STATSD_HOST=127.0.0.1 STATSD_PORT={} STATS_FLUSH_INTERVAL=50ms \
@@ -268,7 +267,8 @@ async fn a_broken_file_keeps_rules_and_counts_and_client_text_stays_text() {
 async fn mutual_tls_follows_the_variables() {
     let dir = Scratch::new();
     let key = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let (cert, key) = (key.cert.pem(), key.signing_key.serialize_pem());
+    let cert = key.cert.pem();
+    let key = key.signing_key.serialize_pem();
     dir.file("cert", &cert);
     dir.file("key", &key);
     let env = "GRPC_SERVER_USE_TLS=true GRPC_SERVER_TLS_CERT=cert GRPC_SERVER_TLS_KEY=key \

@@ -262,7 +262,8 @@ fn every_kind_of_file_change_causes_one_complete_reload() {
     ]);
     let member = serving(&files.0);
     assert_eq!(limit_of(&member, "b"), 2_001);
-    let (a, b) = (files.0.join("a.yaml"), files.0.join("sub/b.yaml"));
+    let a = files.0.join("a.yaml");
+    let b = files.0.join("sub/b.yaml");
     change(&member, || files.replace("a.yaml", &daily("a", 1_002)));
     assert_eq!(limit_of(&member, "a"), 1_002, "by rename");
     change(&member, || {

@@ -68,7 +68,8 @@ fn the_memory_limits_of_gabionds_manifests_cover_the_stated_total() {
     ] {
         let manifest = source(&format!("deploy/{path}"));
         assert!(!manifest.contains("max_cells:"), "{path}");
-        let (policy, table) = (demanding_policy(), after(&manifest, "table_bytes: "));
+        let policy = demanding_policy();
+        let table = after(&manifest, "table_bytes: ");
         let total = stated(&format!(
             "{policy}{GOSSIP}storage: {{table_bytes: {table}}}"
         ));

@@ -111,10 +111,8 @@ fn hits_before_and_after_a_restart_add_up_everywhere() {
 
 #[test]
 fn members_of_another_cluster_do_not_share() {
-    let (a, b) = (
-        Member::start_gossiping(RULES),
-        Member::start_gossiping_in("other", RULES),
-    );
+    let a = Member::start_gossiping(RULES);
+    let b = Member::start_gossiping_in("other", RULES);
     let all = format!("{}\n{}\n", a.gossip.unwrap(), b.gossip.unwrap());
     for member in [&a, &b] {
         member.scratch.replace("peers", &all);

@@ -80,7 +80,8 @@ fn used_by(expr: &str) -> Used {
             if ["gabion_", "process_"].iter().any(|p| word.starts_with(p)) || word == "up" {
                 used.metrics.insert(word.to_owned());
             }
-            (last_word, rest) = (word.to_owned(), after);
+            last_word = word.to_owned();
+            rest = after;
         } else if c == '{' {
             let (inside, after) = rest[1..].split_once('}').unwrap();
             for matcher in inside.split(", ") {
@@ -99,7 +100,8 @@ fn used_by(expr: &str) -> Used {
             let (inside, after) = rest[1..].split_once(')').unwrap();
             used.labels
                 .extend(inside.split(',').map(|label| label.trim().to_owned()));
-            (last_word, rest) = (String::new(), after);
+            last_word = String::new();
+            rest = after;
         } else {
             if !c.is_whitespace() {
                 last_word.clear();

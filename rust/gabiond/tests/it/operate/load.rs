@@ -269,7 +269,8 @@ async fn clients_that_never_read_do_not_block_shutdown() {
         "drain_timeout: 1s\nserver: {{write_timeout: 10m, keepalive_interval: off}}\n{RULES}"
     ));
     let sent: Arc<AtomicU64> = Arc::default();
-    let (addr, counted) = (member.envoy, Arc::clone(&sent));
+    let addr = member.envoy;
+    let counted = Arc::clone(&sent);
     let misbehaving = tokio::task::spawn_blocking(move || {
         let mut ids = streams(u32::MAX / 4);
         send_and_never_read(addr, || {
@@ -284,7 +285,8 @@ async fn clients_that_never_read_do_not_block_shutdown() {
         });
     });
     // Wait until the client's writes have been blocked for a while.
-    let (mut before, mut same) = (0, 0);
+    let mut before = 0;
+    let mut same = 0;
     until("nothing moves any more", || {
         let now = sent.load(Ordering::Relaxed);
         same = if now == before && now > 0 {
@@ -405,10 +407,12 @@ struct Sample {
 async fn second(member: &Member, second: u32) -> Sample {
     let pid = member.child.id();
     let cpu_us = |pid| cpu_ticks(pid).unwrap() * 10_000;
-    let (end, cpu) = (Instant::now() + Duration::from_secs(1), cpu_us(pid));
+    let end = Instant::now() + Duration::from_secs(1);
+    let cpu = cpu_us(pid);
     let mut pace = tokio::time::interval(Duration::from_millis(2));
     let mut late = Vec::new();
-    let (mut client, silent) = (member.client().await, dial(member.envoy));
+    let mut client = member.client().await;
+    let silent = dial(member.envoy);
     for n in 0.. {
         pace.tick().await;
         let started = Instant::now();

@@ -17,7 +17,8 @@ fn notify_and_ban_take_no_memory_before_the_first_request() {
         let member = Member::start_gossiping(&format!("limits:\n{RULE}{options}}}\n"));
         private_bytes(&member)
     };
-    let (plain, rich) = (idle(""), idle(", notify: [80%], ban: 1h"));
+    let plain = idle("");
+    let rich = idle(", notify: [80%], ban: 1h");
     assert!(rich < plain + 2 * MIB, "{plain} and {rich} bytes");
 }
 

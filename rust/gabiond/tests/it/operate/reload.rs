@@ -213,7 +213,8 @@ fn a_member_reloads_as_the_same_origin_and_its_peers_keep_its_counts() {
     assert_eq!([a.code("d*8 k=x"), b.code("d k=x")], [OK; 2]);
     all_see([&a, &b], "d k=x", 11);
     let origin = || ["node", "incarnation", "bound"].map(|key| a.snapshot()["gossip"][key].clone());
-    let (before, one) = (origin(), a.config());
+    let before = origin();
+    let one = a.config();
     let two = one.replace(TWENTY, &format!("{OTHER}, {TWENTY}"));
     for (config, call) in [(two, "d*2 k=x"), (one, "d*3 k=x")] {
         a.reload(&config);

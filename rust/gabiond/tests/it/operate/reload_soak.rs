@@ -98,7 +98,8 @@ struct Done {
 fn reload(load: &Load<'_>) -> Done {
     let mut done = Done::default();
     for variant in 1..=RELOADS {
-        let (before, start) = (load.answers(), Instant::now());
+        let before = load.answers();
+        let start = Instant::now();
         while load.answers() < before + 5_000 && start.elapsed() < Duration::from_secs(1) {
             std::thread::yield_now();
         }
@@ -175,11 +176,13 @@ async fn reloads_of_a_thousand_rules_fail_no_call() {
         format!("limits:\n{}", String::from_iter((0..n).map(rule)))
     };
     let member = crate::common::Member::start(&rules(1_000, 1_000_000));
-    let (stop, asked) = (AtomicBool::new(false), AtomicU64::new(0));
+    let stop = AtomicBool::new(false);
+    let asked = AtomicU64::new(0);
     let shared = std::sync::Arc::new((stop, asked));
     let mut clients = Vec::new();
     for seed in 0..4u64 {
-        let (mut client, shared) = (member.client().await, std::sync::Arc::clone(&shared));
+        let mut client = member.client().await;
+        let shared = std::sync::Arc::clone(&shared);
         clients.push(tokio::spawn(async move {
             let (stop, asked) = &*shared;
             while !stop.load(Ordering::Relaxed) {

@@ -76,8 +76,10 @@ impl Files {
 
     /// The configuration section that names these files.
     fn section(&self, name: &str, more: &str) -> String {
-        let (certificate, key) = (self.path("tls.crt"), self.path("tls.key"));
-        let (certificate, key) = (text(&certificate), text(&key));
+        let certificate = self.path("tls.crt");
+        let key = self.path("tls.key");
+        let certificate = text(&certificate);
+        let key = text(&key);
         format!("{name}: {{cert_file: '{certificate}', key_file: '{key}'{more}}}\n")
     }
 
@@ -130,7 +132,8 @@ fn count(member: &Member, path: &str) -> u64 {
 
 #[tokio::test]
 async fn plain_clients_and_those_that_trust_another_are_refused() {
-    let (authority, untrusted) = (Authority::new(), Authority::new());
+    let authority = Authority::new();
+    let untrusted = Authority::new();
     let files = Files::new(&authority.sign());
     let member = files.member("");
     assert!(is_served(&member, &authority, None).await);
@@ -152,7 +155,9 @@ async fn plain_clients_and_those_that_trust_another_are_refused() {
 
 #[tokio::test]
 async fn with_a_client_authority_only_its_clients_are_served() {
-    let (authority, clients, untrusted) = (Authority::new(), Authority::new(), Authority::new());
+    let authority = Authority::new();
+    let clients = Authority::new();
+    let untrusted = Authority::new();
     let files = Files::new(&authority.sign());
     let ca = files.scratch.file("clients.pem", &clients.pem());
     let member = files.member(&format!(", client_ca_file: '{}'", text(&ca)));
@@ -205,7 +210,8 @@ async fn the_drop_in_demands_the_clients_name_even_if_it_is_a_wildcard() {
 
 #[tokio::test]
 async fn new_certificates_are_loaded_without_a_restart_and_bad_ones_are_not() {
-    let (old, new) = (Authority::new(), Authority::new());
+    let old = Authority::new();
+    let new = Authority::new();
     let mut files = Files::new(&old.sign());
     let member = files.member("");
     let mut open = connect(&member, &old, None).await.unwrap();
@@ -317,7 +323,8 @@ fn the_command_line_reaches_an_admin_port_with_mutual_tls() {
     let ca = files.scratch.file("ca.crt", &authority.pem());
     let section = files.section("admin_tls", &format!(", client_ca_file: '{}'", text(&ca)));
     let member = Member::start(&format!("{section}{RULES}"));
-    let (cert, key) = (files.path("tls.crt"), files.path("tls.key"));
+    let cert = files.path("tls.crt");
+    let key = files.path("tls.key");
     let url = format!("https://{}", member.admin);
     let options = [
         &["explain", "edge", "a=b", "--member", &url][..],

@@ -80,7 +80,8 @@ async fn a_call_is_a_span_of_the_trace_it_belongs_to() {
         "limits: [{{name: ip, domain: edge, rate: 1r/h, descriptors: [{{key: ip}}]}}]\n\
          traces: {{endpoint: '{endpoint}', sample_every: 4000000000}}\n"
     ));
-    let (trace, parent) = ("0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331");
+    let trace = "0af7651916cd43dd8448eb211c80319c";
+    let parent = "b7ad6b7169203331";
     evaluate(&member, &format!("00-{trace}-{parent}-01")).await;
     evaluate(&member, &format!("00-{trace}-{parent}-00")).await; // not sampled by the caller
     evaluate(&member, &format!("00-{trace}-{parent}-01")).await;

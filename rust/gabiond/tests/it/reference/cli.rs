@@ -309,7 +309,8 @@ fn errors_of_a_member_are_put_in_terms_of_the_command_line() {
 
 #[test]
 fn a_limit_of_zero_shows_no_placeholder_rate() {
-    let (old, new) = (Scratch::new(), Scratch::new());
+    let old = Scratch::new();
+    let new = Scratch::new();
     old.file("mail.yaml", MAIL);
     new.file("mail.yaml", &MAIL.replace(": 3", ": 0"));
     let check = ["check", "--reference", text(&new.0), "--diff", text(&old.0)];

@@ -144,7 +144,9 @@ async fn park(
     text: &str,
 ) -> JoinHandle<Code> {
     let seen = || member.snapshot()["decisions"]["descriptors"].as_u64();
-    let (before, mut client, request) = (seen(), client.clone(), call(text));
+    let before = seen();
+    let mut client = client.clone();
+    let request = call(text);
     let answer = tokio::spawn(async move {
         let answer = client.should_rate_limit(request).await.unwrap();
         answer.get_ref().overall_code()
@@ -202,7 +204,8 @@ fn a_stopped_owner_causes_lapses_until_it_is_replaced() {
         rules.any(|rule| rule["exact"]["owner"]["address"].is_string())
     };
     let mut keys = (0..).filter(is_remote).map(|key| format!("d k={key}"));
-    let (first, second) = (keys.next().unwrap(), keys.next().unwrap());
+    let first = keys.next().unwrap();
+    let second = keys.next().unwrap();
     member.reload(&member.config().replace("exact_timeout_min: 2m", ""));
     owner.freeze();
     assert_eq!(member.code(&first), OK);

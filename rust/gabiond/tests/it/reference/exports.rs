@@ -429,7 +429,8 @@ fn a_rolling_restart_across_a_month_s_end_loses_no_usage_and_no_threshold() {
     };
     let policy = POLICY.replace("1000000r/mo}}", "1000r/mo}}, notify: [80%, 100%]");
     let start = |home: Scratch, clock: &Clock| {
-        let (url, dir) = (webhook.url(), home.0.display());
+        let url = webhook.url();
+        let dir = home.0.display();
         let settings = format!(
             "{GOSSIP}discovery: {{file: '{dir}/peers'}}\nevents: {{url: '{url}'}}\n\
              storage: {{state_file: '{dir}/state'}}\n{policy}"

@@ -160,10 +160,13 @@ fn random_request(random: &mut Random) -> (Vec<Charge>, RateLimitRequest) {
 
 #[test]
 fn random_requests_are_all_or_nothing() {
-    let (mut allowed, mut denied) = (0, 0);
+    let mut allowed = 0;
+    let mut denied = 0;
     for seed in 1..=200 {
         println!("seed {seed}");
-        let (member, mut model, mut random) = (member(), Model::default(), Random(seed));
+        let member = member();
+        let mut model = Model::default();
+        let mut random = Random(seed);
         let service = member.service();
         for _ in 0..60 {
             let (charges, sent) = random_request(&mut random);

@@ -18,7 +18,8 @@ const KINDS: [&str; 4] = ["fixed", "sliding", "bucket", "exact"];
 #[test]
 fn a_refund_stops_at_zero_and_banks_no_credit() {
     let member = Member::start(RULES);
-    let (mut state, mut short) = (7u64, 0);
+    let mut state = 7u64;
+    let mut short = 0;
     for (kind, limit) in KINDS
         .map(|kind| (kind, 1_000))
         .into_iter()
@@ -29,10 +30,12 @@ fn a_refund_stops_at_zero_and_banks_no_credit() {
             state = state
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1);
-            let (hits, is_refund) = ((state >> 20) % (limit / 2) + 1, state >> 63 == 1);
+            let hits = (state >> 20) % (limit / 2) + 1;
+            let is_refund = state >> 63 == 1;
             let sign = if is_refund { "-" } else { "" };
             let answer = member.hit(&format!("d {sign}{kind}=a*{hits}"));
-            let (fields, fits) = (metadata(&answer), is_refund || used + hits <= limit);
+            let fields = metadata(&answer);
+            let fits = is_refund || used + hits <= limit;
             assert_eq!(answer.overall_code() == OK, fits, "{kind} {step}");
             assert_eq!(
                 fields.contains_key("refunds_refused"),

@@ -106,7 +106,8 @@ fn a_limit_lowered_under_load_leaves_remaining_at_zero() {
 /// The state that a failed reload must not change: the member's identity and its counters.
 fn stable_state(member: &Member) -> Value {
     let snapshot = member.snapshot();
-    let (gossip, table) = (&snapshot["gossip"], &snapshot["table"]);
+    let gossip = &snapshot["gossip"];
+    let table = &snapshot["table"];
     serde_json::json!([
         gossip["node"],
         gossip["incarnation"],

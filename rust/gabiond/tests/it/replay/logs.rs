@@ -13,7 +13,8 @@ pub(crate) const LINE: &str =
 
 /// Replays `log` from a file named `a.log`.
 pub(crate) fn run_on(log: &[u8], arguments: &[&str]) -> Output {
-    let (scratch, mut command) = (Scratch::new(), gabiond());
+    let scratch = Scratch::new();
+    let mut command = gabiond();
     std::fs::write(scratch.0.join("a.log"), log).unwrap();
     command.current_dir(&scratch.0).args(["replay", "a.log"]);
     command.args(arguments).output().unwrap()
@@ -96,7 +97,8 @@ fn an_unknown_format_shows_the_first_line_and_how_to_describe_it() {
 #[test]
 fn skipped_lines_are_counted_by_cause_with_an_example() {
     let oversize = LINE.replace("/a", &"/a".repeat(100_000));
-    let (future, later) = (LINE.replace("2026", "2027"), LINE.replace("12:00", "12:05"));
+    let future = LINE.replace("2026", "2027");
+    let later = LINE.replace("12:00", "12:05");
     let log = [
         LINE,
         "junk\n",
@@ -136,7 +138,8 @@ fn standard_input_is_read_and_a_long_run_shows_progress() {
     command.args(["replay", "--rate", "1r/m", "--json"]);
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
-    let (mut input, errors) = (child.stdin.take().unwrap(), child.stderr.take().unwrap());
+    let mut input = child.stdin.take().unwrap();
+    let errors = child.stderr.take().unwrap();
     let progress = std::thread::spawn(|| BufReader::new(errors).lines().next());
     let mut lines = 0;
     wait_for("progress is shown", || {

@@ -89,13 +89,13 @@ fn a_directory_stands_for_the_regular_files_in_it() {
         serde_json::from_slice(&output.stdout).unwrap()
     };
 
-    let whole = report("day");
+    let mut whole = report("day");
     whole.assert_fields("requests=600 denied=150 skipped={}");
     let files = whole["files"].as_array().unwrap().iter();
     let read = Vec::from_iter(files.map(|file| file["name"].as_str().unwrap()));
     assert_eq!(read, names);
     assert_eq!(whole, report("day/07.log day/"), "no log is read twice");
-    let (mut whole, mut named) = (whole, report(&names.join(" ")));
+    let mut named = report(&names.join(" "));
     let note = "did not read the subdirectory day/older";
     whole["notes"].take().to_string().assert_contains(note);
     assert!(!named["notes"].take().to_string().contains(note));

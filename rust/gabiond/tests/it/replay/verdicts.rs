@@ -25,10 +25,13 @@ impl Random {
 /// Three minutes of visits, each a run of requests at its own pace.
 fn traffic(seed: u64, users: u64) -> Vec<Request> {
     println!("seed {seed}");
-    let (mut random, mut requests) = (Random(seed), Vec::new());
+    let mut random = Random(seed);
+    let mut requests = Vec::new();
     for _ in 0..users * 2 {
-        let (user, mut at_ms) = (random.below(users), START_MS + random.below(180_000));
-        let (pace_ms, most) = (1 + random.below(400), 2 << random.below(6));
+        let user = random.below(users);
+        let mut at_ms = START_MS + random.below(180_000);
+        let pace_ms = 1 + random.below(400);
+        let most = 2 << random.below(6);
         for _ in 0..=random.below(most) {
             at_ms += random.below(pace_ms);
             requests.push((at_ms, format!("u{user}")));
@@ -45,7 +48,8 @@ fn log<'r>(requests: impl IntoIterator<Item = &'r Request>) -> String {
 
 /// The report for these files, which `arguments` name.
 pub(crate) fn replay(files: &[(&str, &str)], arguments: &str) -> Value {
-    let (scratch, mut command) = (directory(files), gabiond());
+    let scratch = directory(files);
+    let mut command = gabiond();
     command.current_dir(&scratch.0).args(["replay", "--json"]);
     let output = command.args(arguments.split(' ')).output().unwrap();
     ended_with(&output, 0);
@@ -57,7 +61,8 @@ fn ideal(requests: &[Request], policies: &[Policy]) -> Vec<BTreeMap<String, Vec<
     let mut admitted = BTreeMap::<&str, Vec<(u64, u32)>>::new();
     let mut denials = vec![BTreeMap::<_, Vec<_>>::new(); policies.len()];
     for (at_ms, user) in requests {
-        let (history, mut is_admitted) = (admitted.entry(user).or_default(), true);
+        let history = admitted.entry(user).or_default();
+        let mut is_admitted = true;
         for (policy, denials) in policies.iter().zip(&mut denials) {
             if !Rule::new(*policy).admits(history, 1, at_ms * MS) {
                 denials.entry(user.clone()).or_default().push(*at_ms);
@@ -76,10 +81,8 @@ fn second(time: &Value) -> u64 {
 
 /// Compares the denials of each client and of each interval.
 fn assert_denials(report: &Value, rule: usize, expected: &BTreeMap<String, Vec<u64>>) {
-    let (step_s, rule) = (
-        report["interval_s"].as_u64().unwrap(),
-        &report["rules"][rule],
-    );
+    let step_s = report["interval_s"].as_u64().unwrap();
+    let rule = &report["rules"][rule];
     assert!(!expected.is_empty(), "{}", rule["rule"]);
     assert_eq!(rule["clients_denied"], expected.len(), "{}", rule["rule"]);
     let clients = rule["top_clients"].as_array().unwrap();
@@ -174,7 +177,8 @@ fn verdicts_and_peaks_equal_those_of_the_ideal_limiter() {
 
 #[test]
 fn rotated_and_parallel_logs_in_slight_disorder_give_the_same_verdicts() {
-    let (requests, mut random) = (traffic(7, 300), Random(7));
+    let requests = traffic(7, 300);
+    let mut random = Random(7);
     let mut logs = [const { Vec::new() }; 4];
     for request in &requests {
         let written_ms = request.0 + random.below(5_000);
@@ -344,9 +348,11 @@ fn a_policy_sees_paths_statuses_and_proxies_and_says_what_it_cannot_replay() {
 
 #[test]
 fn bans_equal_those_of_the_ideal_limiter() {
-    let (requests, policy) = (traffic(9, 3_000), bucket(2.0, 4));
+    let requests = traffic(9, 3_000);
+    let policy = bucket(2.0, 4);
     let mut users = BTreeMap::<&str, (Vec<(u64, u32)>, Vec<u64>, u64)>::new();
-    let (mut expected, mut bans) = (BTreeMap::<_, Vec<_>>::new(), 0);
+    let mut expected = BTreeMap::<_, Vec<_>>::new();
+    let mut bans = 0;
     for (at_ms, user) in &requests {
         let (admitted, strikes, until_ms) = users.entry(user).or_default();
         if at_ms >= until_ms && Rule::new(policy).admits(admitted, 1, at_ms * MS) {
@@ -360,7 +366,9 @@ fn bans_equal_those_of_the_ideal_limiter() {
             }
             strikes.push(*at_ms);
             if strikes.len() == 3 {
-                (*strikes, *until_ms, bans) = (Vec::new(), at_ms + 30_000, bans + 1);
+                *strikes = Vec::new();
+                *until_ms = at_ms + 30_000;
+                bans += 1;
             }
         }
     }

@@ -101,7 +101,8 @@ type Block = (String, String);
 
 /// The fenced blocks of a document, and the text beside them.
 fn blocks(document: &str) -> (Vec<Block>, String) {
-    let (mut blocks, mut text) = (Vec::<Block>::new(), String::new());
+    let mut blocks = Vec::<Block>::new();
+    let mut text = String::new();
     let mut inside = false;
     for line in document.lines() {
         match (line.strip_prefix("```"), inside) {
@@ -159,7 +160,9 @@ fn forms(command: &str) -> Vec<String> {
             0 => one.to_owned(),
             _ => format!("{program} {one}"),
         };
-        let (mut plain, mut optional, mut rest) = (String::new(), Vec::new(), &*one);
+        let mut plain = String::new();
+        let mut optional = Vec::new();
+        let mut rest = &*one;
         while let Some((before, after)) = rest.split_once('[') {
             let (inside, after) = after.split_once(']').unwrap();
             plain += before;

@@ -13,7 +13,8 @@ fn start(kubeconfig: &str, discovery: &str) -> Member {
 
 #[test]
 fn members_find_each_other_by_endpoint_slices_and_report_the_source() {
-    let (server, scratch) = (ApiServer::start(|stream| stream), Scratch::new());
+    let server = ApiServer::start(|stream| stream);
+    let scratch = Scratch::new();
     let config = format!(
         "apiVersion: v1\nkind: Config\ncurrent-context: c\nclusters: [{{name: c, cluster: \
          {{server: \"http://{}\"}}}}]\nusers: [{{name: u, user: {{token: pod}}}}]\ncontexts: \
@@ -22,10 +23,8 @@ fn members_find_each_other_by_endpoint_slices_and_report_the_source() {
     );
     let config = scratch.file("kubeconfig", &config);
     let config = text(&config);
-    let (one, two) = (
-        start(config, "service_allow: [edge]"),
-        start(config, "kubernetes: true"),
-    );
+    let one = start(config, "service_allow: [edge]");
+    let two = start(config, "kubernetes: true");
     let ends = [one.gossip.unwrap(), two.gossip.unwrap()];
     server.endpoints(&ends);
     for member in [&one, &two] {

@@ -163,7 +163,8 @@ fn every_reset_of_a_denial_is_its_retry_after() {
             let member = in_process(&native(&format!("{algorithm}, overdraft: {overdraft}")));
             member.hit("d a=v*10");
             let answer = member.hit(&format!("d a=v*{hits}"));
-            let (headers, reset) = (headers(&answer), reset(&answer).to_string());
+            let headers = headers(&answer);
+            let reset = reset(&answer).to_string();
             for name in ["retry-after", "x-ratelimit-reset"] {
                 assert_eq!(headers[name], reset, "{name}: {algorithm}, {hits} hits");
             }

@@ -50,7 +50,8 @@ fn every_member_lists_every_denial_of_every_rule() {
 #[test]
 fn whatever_is_shown_can_be_explained_and_reset_at_another_member() {
     let long = "x".repeat(300);
-    let (first, second) = (format!("{long}1"), format!("{long}2"));
+    let first = format!("{long}1");
+    let second = format!("{long}2");
     let calls: [(&str, &[(&str, &str)]); 10] = [
         ("one", &[("a", "plain")]),
         ("one", &[("a", "x,y=z, ")]),
@@ -70,7 +71,8 @@ fn whatever_is_shown_can_be_explained_and_reset_at_another_member() {
         };
         assert!(calls.iter().all(|call| code(*call) == OK));
         assert!(calls.iter().all(|call| code(*call) == OVER));
-        let (at, mut blocked) = (other.admin.to_string(), calls.to_vec());
+        let at = other.admin.to_string();
+        let mut blocked = calls.to_vec();
         wait_for("the list", || {
             listed(&other, "/denied").len() == calls.len()
         });

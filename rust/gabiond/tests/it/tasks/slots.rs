@@ -341,7 +341,8 @@ fn a_slot_is_released_at_any_member_even_after_the_next_request_has_come() {
     let members = connected::<3>("exact_timeout_min: 2m\n");
     let mut id = slot(&members[0].hit("d one=a")).unwrap();
     for n in 0..45 {
-        let (next, releaser) = (&members[n % 3], &members[n / 3 % 3]);
+        let next = &members[n % 3];
+        let releaser = &members[n / 3 % 3];
         let release = releaser.evaluate(call(&format!("d gabion_slot={id}")));
         let (answer, released) =
             block_on(async { tokio::join!(next.evaluate(call("d one=a")), release) });

@@ -36,7 +36,7 @@ pub(crate) const DEFAULTS: [(&str, &str); 7] = [
 pub(crate) const REMOTE_ADDRESS: &str = "remote_address";
 const STATUS: &str = "status";
 
-/// The sources by slot; empty when no server or location uses attributes.
+/// The sources by the attribute's index; empty when no server or location uses attributes.
 pub(super) fn resolve(
     table: &RuleTable,
     settings: &Settings,

@@ -16,14 +16,10 @@ const ZONE: &str = "gabion_limit_zone zone=z:1m";
 
 #[test]
 fn the_order_of_rules_does_not_change_a_zone() {
-    let (a, b) = (
-        "gabion_limit_rule a $a rate=5r/s",
-        "gabion_limit_rule b $b rate=6r/m",
-    );
-    let (one, two) = (
-        catalog(&[ZONE, a, b]).unwrap(),
-        catalog(&[ZONE, b, a]).unwrap(),
-    );
+    let a = "gabion_limit_rule a $a rate=5r/s";
+    let b = "gabion_limit_rule b $b rate=6r/m";
+    let one = catalog(&[ZONE, a, b]).unwrap();
+    let two = catalog(&[ZONE, b, a]).unwrap();
     assert_eq!(one.zones[0].memory_name, two.zones[0].memory_name);
     assert_eq!(one.zones[0].subs, two.zones[0].subs);
     assert_eq!(one.rules[0].index, two.rules[1].index);
@@ -60,7 +56,8 @@ fn the_secret_of_the_keys_is_part_of_the_name() {
             .memory_name
             .clone()
     };
-    let (a, b) = (KeyHasher::new([1; 16]), KeyHasher::new([2; 16]));
+    let a = KeyHasher::new([1; 16]);
+    let b = KeyHasher::new([2; 16]);
     assert_ne!(name(None), name(Some(&a)));
     assert_ne!(name(Some(&b)), name(Some(&a)));
     assert_eq!(name(Some(&a)), name(Some(&a)));
@@ -211,9 +208,11 @@ fn a_tiered_rule_has_no_table_limit_and_replicates_by_its_smallest_tier() {
     let read = gabion_rule::policy::parse_limits("limits.yaml", yaml).unwrap();
     settings.file_rules = read.rules;
     let catalog = Catalog::build(&settings, None).unwrap();
-    let (tiers, free) = (&catalog.rules[0], &catalog.rules[1]);
+    let tiers = &catalog.rules[0];
+    let free = &catalog.rules[1];
     assert_eq!((tiers.tiered_limit, free.tiered_limit), (Some(9), None));
-    let (zone, at) = (&catalog.zones[0], usize::from(tiers.index));
+    let zone = &catalog.zones[0];
+    let at = usize::from(tiers.index);
     assert_eq!(zone.subs[at].plan.limit(), u32::MAX);
     assert_eq!(
         (zone.pump[at].plan.limit(), zone.limiters[at].limit),

@@ -196,7 +196,7 @@ impl Settings {
 
     /// Whether `gabion_key_secret_file` is given.
     #[inline]
-    pub fn has_key_secret(&self) -> bool {
+    pub(crate) fn has_key_secret(&self) -> bool {
         self.member.gossip.key_secret_file.is_some()
     }
 

@@ -16,8 +16,8 @@
 use gabion_admit::exact::{Claim, Ending, Hold, Lapse, Ruling};
 use gabion_admit::queue::Place;
 use gabion_admit::{Reading, Verdict};
-use gabion_rule::Key;
 use gabion_rule::queue::{Queue, Tenant};
+use gabion_rule::{ClusterTime, Key, Monotonic};
 
 /// A kind, a ticket and their fields.
 type Words = [u64; 13];
@@ -49,8 +49,8 @@ pub(super) enum Step {
 /// How a queued request waits: the fields of its `Queueing` that are the same for all its claims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Arrival {
-    /// When it first arrived, in monotonic time. This sets its order and its deadline.
-    pub(super) at_ns: u64,
+    /// When it first arrived. This sets its order and its deadline.
+    pub(super) at: Monotonic,
     /// Whether it has been in these queues before.
     pub(super) is_returning: bool,
     /// Whether this member found no quota for it at its last turn.
@@ -113,12 +113,16 @@ fn narrow(word: u64) -> u32 {
 pub(super) fn put_step(ticket: u64, claim: &Claim, step: Step, out: &mut Vec<u8>) {
     let (kind, value, cost) = match step {
         Step::Ask(claims) => (step_kind::ASK, claims as u64, 0),
-        Step::End(Ending::Charged(at_ns)) => (step_kind::CHARGED, at_ns, 0),
+        Step::End(Ending::Charged(at)) => (step_kind::CHARGED, at.as_nanos(), 0),
         // `Running` is for gabiond, where another member may learn of the response.
         Step::End(Ending::Unused | Ending::Running) => (step_kind::UNUSED, 0, 0),
         Step::Hold(claims) => (step_kind::HOLD, claims as u64, 0),
-        Step::End(Ending::Settled(at_ns, cost)) => (step_kind::SETTLED, at_ns, cost.into()),
-        Step::Queue(place, arrival) => (step_kind::QUEUE, arrival.at_ns, place.queue.timeout_ns),
+        Step::End(Ending::Settled(at, cost)) => (step_kind::SETTLED, at.as_nanos(), cost.into()),
+        Step::Queue(place, arrival) => (
+            step_kind::QUEUE,
+            arrival.at.as_nanos(),
+            place.queue.timeout_ns,
+        ),
         Step::Collect => (step_kind::COLLECT, 0, 0),
         Step::Recall => (step_kind::RECALL, 0, 0),
     };
@@ -172,10 +176,13 @@ fn decode_step(words: Words) -> (u64, Claim, Step) {
     };
     let step = match kind {
         step_kind::ASK => Step::Ask(narrow(value) as usize),
-        step_kind::CHARGED => Step::End(Ending::Charged(value)),
+        step_kind::CHARGED => Step::End(Ending::Charged(ClusterTime::from_nanos(value))),
         step_kind::UNUSED => Step::End(Ending::Unused),
         step_kind::HOLD => Step::Hold(narrow(value) as usize),
-        step_kind::SETTLED => Step::End(Ending::Settled(value, narrow(cost))),
+        step_kind::SETTLED => Step::End(Ending::Settled(
+            ClusterTime::from_nanos(value),
+            narrow(cost),
+        )),
         step_kind::COLLECT => Step::Collect,
         step_kind::RECALL => Step::Recall,
         // Only `step_kind::QUEUE` is left.
@@ -190,7 +197,7 @@ fn decode_step(words: Words) -> (u64, Claim, Step) {
                 rank,
             };
             let arrival = Arrival {
-                at_ns: value,
+                at: Monotonic::from_nanos(value),
                 is_returning: size & IS_RETURNING != 0,
                 has_lacked_quota: size & HAS_LACKED_QUOTA != 0,
             };

@@ -15,9 +15,10 @@ use std::time::Duration;
 use gabion::exact::{Owners, Permit, acquire};
 use gabion_admit::exact::{Claim, Ending, Lapse};
 use gabion_admit::queue::Queueing;
-use gabion_driver::{DriverHandle, monotonic_ns};
+use gabion_driver::{DriverHandle, monotonic_now};
 use gabion_pipeline::exact::Waited;
 use gabion_pump::InFlight;
+use gabion_rule::Monotonic;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
@@ -73,7 +74,7 @@ pub(crate) fn start(
     let _entered = driver.event_loop().enter();
     let listener = UnixListener::from_std(listener.try_clone()?)?;
     let own_user = own_user()?;
-    let starting_until_ns = monotonic_ns() + exact.timeout.max_ns;
+    let starting_until = monotonic_now() + exact.timeout.max_ns;
     let pause = Duration::from_nanos(exact.timeout.max_ns.min(EXACT_HOLDS_MS * 1_000_000));
     let queues_from = Some(Instant::now() + pause);
     let asks_from = if exact.holds_grants {
@@ -109,7 +110,7 @@ pub(crate) fn start(
                     asks_from,
                     queues_from,
                     collect: collect.clone(),
-                    starting_until_ns,
+                    starting_until,
                     ..Worker::default()
                 };
                 tokio::spawn(poll_fn(move |cx| worker.poll(&stream, cx)));
@@ -152,9 +153,9 @@ struct Worker {
     queues_from: Option<Instant>,
     /// Counts the relayed hits. It returns false if it must leave them to newer workers.
     collect: Option<Collect>,
-    /// The monotonic time until which the new driver may still be looking for its peers. A request
-    /// that no owner answers before then asks again.
-    starting_until_ns: u64,
+    /// Until this time, the new driver may still be looking for its peers. A request that no
+    /// owner answers before then asks again.
+    starting_until: Monotonic,
     /// The start of a record that has not arrived completely.
     input: Vec<u8>,
     /// The rulings that have yet to be sent.
@@ -258,7 +259,7 @@ impl Worker {
                 Step::Queue(place, arrival) => {
                     let queueing = self.queueing.get_or_insert_with(|| Queueing {
                         places: Vec::new(),
-                        arrived_ns: arrival.at_ns,
+                        arrived_at: arrival.at,
                         is_returning: arrival.is_returning,
                         has_lacked_quota: arrival.has_lacked_quota,
                     });
@@ -303,7 +304,7 @@ impl Worker {
     /// Starts the task that asks the owners for the claims that have just been read.
     fn ask(&mut self, ticket: u64) {
         let owners = Arc::clone(&self.owners);
-        let starting_until_ns = self.starting_until_ns;
+        let starting_until = self.starting_until;
         // A waiter keeps its claims for long, so it gets a clone, which has no spare capacity.
         let claims = self.claims.clone();
         self.claims.clear();
@@ -317,7 +318,7 @@ impl Worker {
             Some(_) => self.queues_from,
             None => self.asks_from,
         };
-        if monotonic_ns() >= starting_until_ns {
+        if monotonic_now() >= starting_until {
             // The usual case asks once. It keeps no copies for a retry, so its task is smaller.
             let permit =
                 async move { (ticket, acquire(&owners, claims, queueing, None, None).await) };
@@ -333,7 +334,7 @@ impl Worker {
             // A new driver may not know the owner yet. Asking again keeps a reload from causing
             // lapses, which are decisions on local counts alone.
             loop {
-                let is_starting = monotonic_ns() < starting_until_ns;
+                let is_starting = monotonic_now() < starting_until;
                 let asking = acquire(&owners, claims.clone(), queueing.clone(), None, None);
                 let permit = match (paused_until, &queueing) {
                     (Some(_), Some(_)) => recalled(asking, &owners).await,

@@ -70,7 +70,7 @@ impl<W> Request<W> {
         };
         let place = queueing.places.get(at).copied().flatten()?;
         let arrival = Arrival {
-            at_ns: queueing.arrived_ns,
+            at: queueing.arrived_at,
             is_returning: queueing.is_returning,
             has_lacked_quota: queueing.has_lacked_quota,
         };
@@ -259,7 +259,8 @@ mod tests {
 
     #[test]
     fn a_new_leader_learns_the_grants_still_held_and_is_asked_for_the_rest() {
-        let (mut tickets, held) = (Tickets::new(), claim(9, Hold::Response));
+        let mut tickets = Tickets::new();
+        let held = claim(9, Hold::Response);
         let ticket = tickets.ask(vec![claim(1, Hold::Decision), held], None, "request");
         let (granted, mut answer, mut woken) =
             (Ruling::Granted(Reading::unused(5)), vec![], vec![]);
@@ -269,12 +270,14 @@ mod tests {
             tickets.receive(piece, |waiter| woken.push(waiter));
         }
         assert_eq!(woken, ["request"]);
-        tickets.end(ticket, &|at, _| (at == 0).then_some(Ending::Charged(7)));
+        let charged = Ending::Charged(gabion_rule::ClusterTime::from_nanos(7));
+        tickets.end(ticket, &|at, _| (at == 0).then_some(charged));
         assert_eq!(tickets.rulings(ticket), [(held, granted)]);
         let waiting = tickets.ask(vec![held], None, "another");
         tickets.restart();
         let sent = Vec::from_iter(record::take_steps(&mut tickets.output));
-        let (hold, ask) = ((ticket, held, Step::Hold(1)), (waiting, held, Step::Ask(1)));
+        let hold = (ticket, held, Step::Hold(1));
+        let ask = (waiting, held, Step::Ask(1));
         assert_eq!(sent, [hold, ask]);
     }
 

@@ -55,6 +55,7 @@ impl<M: Mem + Send + Sync + 'static> Fence<M> {
 mod tests {
     use gabion_node::{Config, Input, Node, Now};
     use gabion_pump::Pump;
+    use gabion_rule::{ClusterTime, Monotonic};
     use gabion_rule::{Key, Mode};
     use gabion_table::{Charge, RawMem};
 
@@ -64,8 +65,8 @@ mod tests {
 
     const EPOCH: u64 = 1_800_000_000;
     const NOW: Now = Now {
-        mono_ns: 1,
-        cluster_ns: EPOCH * 1_000_000_000,
+        mono: Monotonic::from_nanos(1),
+        cluster: ClusterTime::from_nanos(EPOCH * 1_000_000_000),
     };
     const KEY: Key = Key { a: 7, b: 7 };
 
@@ -87,7 +88,11 @@ mod tests {
             };
             let subs = Vec::from_iter(parts.iter().flat_map(|p| p.subs.clone()));
             let pump = Pump::new(&subs, 1, Default::default());
-            let mut driver = Driver(Fence::new(lead).tables(parts), pump, Node::new(config, 1));
+            let mut driver = Driver(
+                Fence::new(lead).tables(parts),
+                pump,
+                Node::new(config, NOW.mono),
+            );
             while driver.1.stats().scrub_passes == 0 {
                 driver.announce(0);
             }
@@ -102,7 +107,7 @@ mod tests {
 
     fn hit(part: &Part<Arc<RawMem>>) {
         let mut charges = [Charge::new(0, KEY, 1, Mode::Enforce, 0)];
-        part.zone.table.decide(&mut charges, NOW.cluster_ns);
+        part.zone.table.decide(&mut charges, NOW.cluster);
     }
 
     /// Two hits on the second zone, the first of which `old` may read and pass on to `new`, as a
@@ -110,7 +115,9 @@ mod tests {
     fn two_hits(shared: &Part<Arc<RawMem>>, old: &mut Driver, new: &mut Driver) -> (u64, u32) {
         hit(shared);
         let count = old.announce(1);
-        let (limiter, key, epoch) = (1, KEY, EPOCH);
+        let limiter = 1;
+        let key = KEY;
+        let epoch = EPOCH;
         let learned = Input::Own {
             limiter,
             key,
@@ -120,7 +127,7 @@ mod tests {
         new.2.handle(learned, NOW);
         hit(shared);
         let announced = new.announce(1);
-        let used = shared.zone.table.read(0, KEY, NOW.cluster_ns).used;
+        let used = shared.zone.table.read(0, KEY, NOW.cluster).used;
         (used, announced)
     }
 

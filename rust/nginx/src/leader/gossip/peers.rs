@@ -10,6 +10,7 @@ use gabion_discovery::PeerSet;
 use gabion_driver::GossipStatus;
 use gabion_node::FormerPeer;
 use gabion_node::limits::FORMER_PEER_NS;
+use gabion_rule::Monotonic;
 use gabion_table::Mem;
 
 use crate::config::settings::Settings;
@@ -28,15 +29,15 @@ pub(super) fn previous_peers<M: Mem>(lead: &Zone<M>) -> PeerSet {
 /// they stay on the allowlist as if that driver had dropped them at its last status.
 pub(super) fn former_peers<M: Mem>(lead: &Zone<M>) -> Vec<FormerPeer> {
     let posted = lead.posted(true).unwrap_or_default();
-    let taken_ns = posted["taken_mono_ns"].as_u64().unwrap_or(0);
+    let taken_at = Monotonic::from_nanos(posted["taken_mono_ns"].as_u64().unwrap_or(0));
     let mut former = Vec::from_iter(previous_peers(lead).iter().map(|peer| FormerPeer {
         host: peer.ip(),
-        until_ns: taken_ns + FORMER_PEER_NS,
+        until: taken_at + FORMER_PEER_NS,
     }));
     for (host, left_ms) in GossipStatus::read(&posted).former_peers {
         if let Ok(host) = host.parse() {
-            let until_ns = taken_ns + left_ms * 1_000_000;
-            former.push(FormerPeer { host, until_ns });
+            let until = taken_at + left_ms * 1_000_000;
+            former.push(FormerPeer { host, until });
         }
     }
     former

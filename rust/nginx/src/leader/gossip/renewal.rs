@@ -8,7 +8,7 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
 
-use gabion_driver::monotonic_ns;
+use gabion_driver::monotonic_now;
 use gabion_table::Mem;
 
 use crate::leader::lease::tick_of;
@@ -29,7 +29,7 @@ pub(super) fn keeping_lease<M: Mem + Send + Sync, R>(
         // If the thread cannot start, `work` runs anyway, and has one term to finish.
         let _ = thread::Builder::new().spawn_scoped(scope, move || {
             while done.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
-                lead.renew_lease(me, tick_of(monotonic_ns()));
+                lead.renew_lease(me, tick_of(monotonic_now()));
             }
         });
         work()
@@ -48,7 +48,8 @@ mod tests {
 
     #[test]
     fn a_start_that_outlasts_a_term_keeps_the_lease() {
-        let (lead, tick) = (part(3).zone, tick_of(monotonic_ns()));
+        let lead = part(3).zone;
+        let tick = tick_of(monotonic_now());
         assert_eq!(lead.look_at_lease(1, 1, tick), (true, true));
         let expiry = tick.wrapping_add(LEASE_TERM_TICKS);
         keeping_lease(&lead, 1, || {

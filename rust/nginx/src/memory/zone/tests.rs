@@ -157,16 +157,24 @@ fn evictions_are_reported_once_and_at_most_every_ten_seconds() {
         for n in keys.flat_map(|n| [n, n]) {
             let key = hasher.key(&CounterIdentity([1; 16]), &[(b"k", &n.to_le_bytes())], 0);
             let charge = gabion_table::Charge::new(0, key, 1, gabion_rule::Mode::Enforce, 0);
-            zone.table.decide(&mut [charge], 1_700_000_000_000_000_000);
+            zone.table.decide(
+                &mut [charge],
+                ClusterTime::from_nanos(1_700_000_000_000_000_000),
+            );
         }
     };
     assert!(!zone.has_unreported_evictions());
     flood(0..3_000);
-    let [first, ..] = zone.take_evictions(1).unwrap();
+    let [first, ..] = zone.take_evictions(Monotonic::from_nanos(1)).unwrap();
     assert!(first > 0 && !zone.has_unreported_evictions());
     flood(3_000..6_000);
-    assert_eq!(zone.take_evictions(10_000_000_000), None);
+    assert_eq!(
+        zone.take_evictions(Monotonic::from_nanos(10_000_000_000)),
+        None
+    );
     assert!(zone.has_unreported_evictions());
-    let [second, ..] = zone.take_evictions(10_000_000_001).unwrap();
+    let [second, ..] = zone
+        .take_evictions(Monotonic::from_nanos(10_000_000_001))
+        .unwrap();
     assert_eq!(first + second, zone.table_stats().evicted_rows);
 }

@@ -2,11 +2,11 @@
 
 use super::*;
 use gabion_admit::Plan;
-use gabion_pipeline::{Batch, Check, Cost, Store};
-use gabion_rule::{Algorithm, Applies, Counted, CounterIdentity, Key, Mode, Sliding};
+use gabion_pipeline::{Batch, Check, Cost, Location, Store};
+use gabion_rule::{Algorithm, Applies, ClusterTime, Counted, CounterIdentity, Key, Mode, Sliding};
 use gabion_table::{RawMem, SubSpec, Table};
 
-const NOW_NS: u64 = 1_700_000_000_000_000_000;
+const NOW: ClusterTime = ClusterTime::from_nanos(1_700_000_000_000_000_000);
 const HOUR_NS: u64 = 3_600_000_000_000;
 
 fn table(limits: &[u32]) -> Table<RawMem> {
@@ -34,7 +34,7 @@ fn check(rule: u16, mode: Mode) -> Check {
         limit: None,
         counted: Counted::Now,
     };
-    Check::new(applies, (0, rule), mode, Cost::ONE)
+    Check::new(applies, Location::in_first_zone(rule), mode, Cost::ONE)
 }
 
 struct OneZone(Table<RawMem>);
@@ -52,7 +52,7 @@ impl OneZone {
         let mut batch = Batch::default();
         let mut status = Status::Exempted;
         batch.checks.extend(checks.iter().cloned());
-        let summary = batch.decide(self, NOW_NS, |finding, _| status = status.after(finding));
+        let summary = batch.decide(self, NOW, |finding, _| status = status.after(finding));
         Answer::new(status, &summary).0
     }
 }

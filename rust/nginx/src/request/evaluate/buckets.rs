@@ -12,7 +12,7 @@ use gabion_admit::headers::Shown;
 use gabion_pipeline::bans::BanState;
 use gabion_pipeline::lifecycle::Decided;
 use gabion_pipeline::stats::{Counter, Said};
-use gabion_pipeline::{Batch, Check, Cost, Finding, Rules, Selector, Summary};
+use gabion_pipeline::{Batch, Check, Cost, Finding, Location, Rules, Selector, Summary};
 use gabion_rule::{Applies, Counted, Dropped, Mode, RuleIdx};
 
 use super::{Evaluator, RequestContext, Scratch, Stage, State, Unfinished, Variable};
@@ -173,11 +173,11 @@ impl<R: RequestContext> Evaluator<'_, R> {
         let charged = match charged {
             Some(charged) => charged,
             None => {
-                let now_ns = self.now_ns(batch);
-                if exact.is_some_and(|stage| !self.request.begin(stage, batch, self, now_ns)) {
+                let now = self.now(batch);
+                if exact.is_some_and(|stage| !self.request.begin(stage, batch, self, now)) {
                     return None;
                 }
-                self.charge(batch, now_ns)
+                self.charge(batch, now)
             }
         };
         let denial = if dry_run {
@@ -190,7 +190,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         });
         let limited = self.limited(buckets, dry_run, start, &summary);
         if let Some(stage) = exact {
-            let decided = Decided::of(&summary, charged.now_ns());
+            let decided = Decided::of(&summary, charged.now());
             self.request.conclude(stage, batch, self, decided);
         }
         limited
@@ -234,8 +234,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
                 }
             },
         );
-        let now_ns = self.now_ns(batch);
-        batch.preview(self, now_ns).enforced?.shown().denied_for_ns
+        let now = self.now(batch);
+        batch.preview(self, now).enforced?.shown().denied_for_ns
     }
 
     /// Adds the check of one bucket, with this location's burst as its limit.
@@ -308,7 +308,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         if let Some(rejected) = judged.clone().find(is_rejected) {
             // The pipeline has not seen this rejection, so it is counted here.
             let (bucket, _) = rejected.cause?;
-            let (zone, index) = self.locate(bucket.rule);
+            let Location { zone, index } = self.locate(bucket.rule);
             let add = self.zone(zone)?.counters(self.worker, index.into())?;
             add(Counter::Denied, 1);
             self.first_zone()?.note_request(true, true);

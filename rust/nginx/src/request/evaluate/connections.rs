@@ -7,9 +7,9 @@
 use gabion_pipeline::clients::Client;
 use gabion_pipeline::lifecycle::{self, Decided, First, Present};
 use gabion_pipeline::stats::{Counter, Said};
-use gabion_pipeline::{Batch, Check, Cost, Selector, Store};
+use gabion_pipeline::{Batch, Check, Cost, Location, Selector, Store};
 use gabion_rule::queue::{Queue, Tenant};
-use gabion_rule::{Applies, Counted, Dropped, Key, Mode, RuleIdx};
+use gabion_rule::{Applies, ClusterTime, Counted, Dropped, Key, Mode, RuleIdx};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;
 use gabion_table::{RawMem, Table};
@@ -52,7 +52,10 @@ impl Cap {
         };
         let bound = &catalog.rules[usize::from(rule)];
         let table = &catalog.table;
-        let location = (bound.zone.try_into().ok()?, bound.index);
+        let location = Location {
+            zone: bound.zone.try_into().ok()?,
+            index: bound.index,
+        };
         let check = Check::new(applies, location, Mode::Enforce, Cost::ONE);
         Some(Cap {
             zone: limit.zone.clone(),
@@ -225,9 +228,9 @@ impl<R: RequestContext> Evaluator<'_, R> {
             evaluator: self,
             caps,
         };
-        let now_ns = self.now_ns(batch);
+        let now = self.now(batch);
         // This previews the batch. Only its finding of a refusal is of interest here.
-        lifecycle::delay_first(batch, &capped, false, now_ns) == First::Refusal
+        lifecycle::delay_first(batch, &capped, false, now) == First::Refusal
     }
 
     /// Takes all slots if each has room, and returns whether it has. A banned or exempt client
@@ -261,24 +264,24 @@ impl<R: RequestContext> Evaluator<'_, R> {
         scratch: &mut Scratch,
     ) -> Option<Answer> {
         let batch = &mut scratch.batch;
-        let now_ns = self.now_ns(batch);
+        let now = self.now(batch);
         let capped = Capped {
             evaluator: self,
             caps,
         };
         if dry_run {
-            self.rehearse(batch, &capped, now_ns);
-        } else if !self.request.begin(Stage::LimitConn, batch, &capped, now_ns) {
+            self.rehearse(batch, &capped, now);
+        } else if !self.request.begin(Stage::LimitConn, batch, &capped, now) {
             return None;
         }
-        if dry_run && batch.preview(self, now_ns).denied {
+        if dry_run && batch.preview(self, now).denied {
             self.record_would_deny(batch);
         } else {
-            let charged = self.charge(batch, now_ns);
+            let charged = self.charge(batch, now);
             let summary = batch.report(charged, |found, denied| {
                 self.record(found, denied, Counter::Denied)
             });
-            let decided = Decided::of(&summary, now_ns);
+            let decided = Decided::of(&summary, now);
             self.request
                 .conclude(Stage::LimitConn, batch, self, decided);
         }
@@ -313,9 +316,9 @@ impl<R: RequestContext> Evaluator<'_, R> {
 
     /// In a dry run, lets a request pass that would have waited in a queue, and notes that it would
     /// have.
-    fn rehearse(&self, batch: &mut Batch, capped: &Capped<'_, '_, R>, now_ns: u64) {
+    fn rehearse(&self, batch: &mut Batch, capped: &Capped<'_, '_, R>, now: ClusterTime) {
         set_trial(batch, true);
-        if let Some(queued) = lifecycle::rehearse(batch, capped, now_ns) {
+        if let Some(queued) = lifecycle::rehearse(batch, capped, now) {
             self.request.note_queued(queued);
         }
         set_trial(batch, false);

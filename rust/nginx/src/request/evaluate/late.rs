@@ -3,26 +3,27 @@
 use gabion_pipeline::lifecycle::{Charging, Lifecycle};
 use gabion_pipeline::stats::Counter;
 use gabion_pipeline::{Check, Finding, Rules as _};
-use gabion_rule::RuleIdx;
 use gabion_rule::cost;
 use gabion_rule::price::{self, Amount, Kind};
+use gabion_rule::{ClusterTime, RuleIdx};
 
 use super::{Evaluator, RequestContext, Variable};
 use crate::request::reported::{Reported, Upstream};
 
-/// What the life cycle has saved from before internal redirects, and the request's current
-/// upstream.
-///
-/// `Reported::before` gives the answers of the earlier upstreams, and `standing` those of them that
-/// came after the last failed one.
-type Earlier<'e> = (&'e Reported, Option<Upstream>);
+/// The upstreams that a request has used.
+#[derive(Clone, Copy)]
+pub(crate) struct Upstreams<'e> {
+    /// What the life cycle has saved from before internal redirects.
+    pub(crate) earlier: &'e Reported,
+    pub(crate) current: Option<Upstream>,
+}
 
 impl<R: RequestContext> Evaluator<'_, R> {
     /// Charges the rules that count the response's status.
-    pub(crate) fn respond(&self, life: &mut Lifecycle, status: &[u8], earlier: Earlier<'_>) {
+    pub(crate) fn respond(&self, life: &mut Lifecycle, status: &[u8], upstreams: Upstreams<'_>) {
         if life.awaits_status() {
             self.charging(|charging| {
-                let cost = |check: &Check| self.late_cost(check, false, earlier);
+                let cost = |check: &Check| self.late_cost(check, false, upstreams);
                 life.respond(self, status, cost, charging);
             });
         }
@@ -31,11 +32,11 @@ impl<R: RequestContext> Evaluator<'_, R> {
     /// Replaces each reserved estimate with the real cost, and frees the request's concurrency
     /// slots. `is_unserved` is set if the request failed before any upstream or other content
     /// received it.
-    pub(crate) fn finish(&self, life: &mut Lifecycle, is_unserved: bool, earlier: Earlier<'_>) {
+    pub(crate) fn finish(&self, life: &mut Lifecycle, is_unserved: bool, upstreams: Upstreams<'_>) {
         self.charging(|charging| {
             life.finish(
                 self,
-                |check| self.late_cost(check, is_unserved, earlier),
+                |check| self.late_cost(check, is_unserved, upstreams),
                 is_unserved,
                 charging,
             );
@@ -46,9 +47,9 @@ impl<R: RequestContext> Evaluator<'_, R> {
     ///
     /// `check.hits` is the estimate from admission. An `Amount` is either exact, or a lower bound
     /// if some upstream has not reported its part.
-    fn late_cost(&self, check: &Check, is_unserved: bool, earlier: Earlier<'_>) -> Option<u64> {
+    fn late_cost(&self, check: &Check, is_unserved: bool, upstreams: Upstreams<'_>) -> Option<u64> {
         let variable = Variable::Cost(check.rule);
-        if let Some(sum) = self.sum_of_costs(check.rule, earlier) {
+        if let Some(sum) = self.sum_of_costs(check.rule, upstreams) {
             // A sum that is a mere lower bound is charged only if it exceeds the estimate, `hits`.
             return sum.over(check.hits);
         }
@@ -61,21 +62,25 @@ impl<R: RequestContext> Evaluator<'_, R> {
         // A redirect may have emptied a cost that was read from the URI. The copy from admission
         // then applies.
         let is_lost = |_: &u64| self.request.value(variable).is_none_or(<[u8]>::is_empty);
-        let copied = earlier.0.copied_cost(check.rule).filter(is_lost);
+        let copied = upstreams.earlier.copied_cost(check.rule).filter(is_lost);
         match copied.or_else(|| self.cost(check.rule, variable)) {
-            None if is_priced => self.sum_of_prices(check.rule, earlier)?.over(check.hits),
+            None if is_priced => self.sum_of_prices(check.rule, upstreams)?.over(check.hits),
             cost => cost,
         }
     }
 
     /// A rule's `cost=` over all upstreams, if an earlier one has reported it.
-    fn sum_of_costs(&self, rule: RuleIdx, (kept, upstream): Earlier<'_>) -> Option<Amount> {
-        let costs = kept.before(upstream).filter_map(|answer| answer.cost(rule));
+    fn sum_of_costs(&self, rule: RuleIdx, upstreams: Upstreams<'_>) -> Option<Amount> {
+        let costs = upstreams
+            .earlier
+            .before(upstreams.current)
+            .filter_map(|answer| answer.cost(rule));
         let earlier = costs.reduce(u64::saturating_add)?;
         let variable = Variable::Cost(rule);
         // After a complete report from an earlier upstream, the last one need not report anything.
-        let latest = if kept
-            .standing(upstream)
+        let latest = if upstreams
+            .earlier
+            .standing(upstreams.current)
             .any(|answer| answer.cost(rule).is_some())
         {
             self.request
@@ -93,24 +98,23 @@ impl<R: RequestContext> Evaluator<'_, R> {
     }
 
     /// A rule's price, with the amounts of each upstream at the weights that it has named.
-    fn sum_of_prices(&self, rule: RuleIdx, (kept, upstream): Earlier<'_>) -> Option<Amount> {
+    fn sum_of_prices(&self, rule: RuleIdx, upstreams: Upstreams<'_>) -> Option<Amount> {
         let table = &self.catalog.table;
         let invalid = |name: &str| self.report_invalid_price(rule, name);
-        let read = |slot| {
+        let read = |index| {
             self.request
-                .value(Variable::Attribute(slot))
+                .value(Variable::Attribute(index))
                 .unwrap_or_default()
         };
         // The current upstream is priced first. If it lacks a header, a weight is taken from an
-        // earlier upstream, and an amount that was reported earlier is 0. A *slot* is an
-        // attribute's number.
-        let latest = kept.given(upstream, read);
+        // earlier upstream, and an amount that was reported earlier is 0.
+        let latest = upstreams.earlier.given(upstreams.current, read);
         let mut sum = self.with_attributes_given(&latest, |values| {
             price::of_request(table, rule, Kind::Cost, values, invalid)
         })?;
         // Each earlier upstream adds only the terms whose amounts it has reported, with its own
         // headers in place of the current ones.
-        for answer in kept.before(upstream) {
+        for answer in upstreams.earlier.before(upstreams.current) {
             let reported = answer.headers.iter().filter(|(_, value)| !value.is_empty());
             let is_reported = |name: &str| {
                 reported
@@ -132,16 +136,18 @@ impl<R: RequestContext> Evaluator<'_, R> {
 
     /// Runs a step of a life cycle with the current time, and counts what it charges.
     fn charging(&self, step: impl FnOnce(&mut Charging<'_>)) {
-        let now_ns = self.first_zone().map_or(0, |zone| self.zone_time_ns(zone));
+        let now = self
+            .first_zone()
+            .map_or(ClusterTime::ZERO, |zone| self.zone_time(zone));
         step(&mut Charging {
-            now_ns,
+            now,
             record: &mut |finding: Finding<'_>| {
                 self.record(finding, false, Counter::Denied);
                 // The rule has `notify`, which raises an event when a key reaches a threshold.
                 if finding.check.notifies {
                     // The event has no text of the key, whose variables may have changed since the
                     // admission.
-                    self.notify_without_key(finding, now_ns);
+                    self.notify_without_key(finding, now);
                 }
             },
         });

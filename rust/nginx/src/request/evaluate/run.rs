@@ -15,8 +15,8 @@ use gabion_observe::recorder::has_options;
 use gabion_pipeline::lifecycle::{self, First};
 use gabion_pipeline::run::{Charged, Progress, Sole};
 use gabion_pipeline::stats::Counter;
-use gabion_pipeline::{Batch, Finding, Selector, Summary};
-use gabion_rule::{Counted, Dropped, RuleIdx};
+use gabion_pipeline::{Batch, Finding, Location, Selector, Summary};
+use gabion_rule::{ClusterTime, Counted, Dropped, RuleIdx};
 use gabion_table::RawMem;
 
 use super::{Decided, Evaluator, Pass, RequestContext, Scope, Scratch, State, Undecided, Variable};
@@ -65,7 +65,9 @@ impl<R: RequestContext> Evaluator<'_, R> {
             #[inline(always)]
             |zone| {
                 of_checks.set(self.zone(zone));
-                of_checks.get().map_or(0, |zone| self.zone_time_ns(zone))
+                of_checks
+                    .get()
+                    .map_or(ClusterTime::ZERO, |zone| self.zone_time(zone))
             },
             #[inline(always)]
             |finding, _| {
@@ -108,7 +110,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         bytes_max: u64,
         batch: &mut Batch,
     ) -> Option<Result<Shown, Unfinished>> {
-        let (at, index) = sole.location;
+        let Location { zone: at, index } = sole.location;
         let zone = self.zone(at)?;
         let value = self.request.value(Variable::Binding(sole.rule, 0))?;
         if value.is_empty() || value.len() as u64 > bytes_max {
@@ -120,10 +122,12 @@ impl<R: RequestContext> Evaluator<'_, R> {
         let start = self.start_sample();
         // A sampled request, or one in a zone that a reload has replaced, is marked as rare.
         let progress = batch.run_sole(
-            (self, &zone.table),
-            (check, start.is_some() || zone.is_retired()),
+            self,
+            &zone.table,
+            check,
+            start.is_some() || zone.is_retired(),
             #[inline(always)]
-            || self.zone_time_ns(zone),
+            || self.zone_time(zone),
             #[inline(always)]
             |finding, _| self.count_admitted(zone, finding),
         );
@@ -256,15 +260,15 @@ impl<R: RequestContext> Evaluator<'_, R> {
         if scope.has_costs {
             self.read_costs(batch);
         }
-        let now_ns = self.now_ns(batch);
-        self.narrow_to(scope.pass, batch, &mut scratch.outcomes, now_ns)?;
+        let now = self.now(batch);
+        self.narrow_to(scope.pass, batch, &mut scratch.outcomes, now)?;
         // `begin` returns false if the request is suspended. It is then evaluated again later.
         if let Some(stage) = scope.flight
-            && !self.request.begin(stage, batch, self, now_ns)
+            && !self.request.begin(stage, batch, self, now)
         {
             return Err(Undecided::Parked);
         }
-        let charged = self.charge(batch, now_ns);
+        let charged = self.charge(batch, now);
         let (decided, of_flight) = self.report(charged, start, scratch);
         if let Some(stage) = scope.flight {
             let batch = &mut scratch.batch;
@@ -285,14 +289,14 @@ impl<R: RequestContext> Evaluator<'_, R> {
         if scope.has_costs {
             self.read_costs(batch);
         }
-        let now_ns = self.now_ns(batch);
-        batch.preview(self, now_ns).enforced?.shown().denied_for_ns
+        let now = self.now(batch);
+        batch.preview(self, now).enforced?.shown().denied_for_ns
     }
 
     /// Charges the batch. It is out of line, so that all directives share one copy of the code.
     #[inline(never)]
-    pub(super) fn charge(&self, batch: &mut Batch, now_ns: u64) -> Charged {
-        batch.charge(self, now_ns)
+    pub(super) fn charge(&self, batch: &mut Batch, now: ClusterTime) -> Charged {
+        batch.charge(self, now)
     }
 
     /// Counts, samples and reports the findings of a batch that is charged. Returns the decision
@@ -304,7 +308,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         start: Option<Instant>,
         scratch: &mut Scratch,
     ) -> (Decided, lifecycle::Decided) {
-        let now_ns = charged.now_ns();
+        let now = charged.now();
         let mut status = self.count_outcomes(&scratch.outcomes);
         scratch.wide.clear();
         let summary = scratch.batch.report(charged, |finding, denied| {
@@ -312,7 +316,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
             scratch.outcomes.push(outcome);
             self.record(finding, denied, Counter::Denied);
             if has_options(&self.catalog.table, finding.check) {
-                self.recorder().rule_options(finding, denied, now_ns);
+                self.recorder().rule_options(finding, denied, now);
             }
             status = status.after(finding);
             // A finding's figures have 32 bits. Keep the check if its limit may be larger, as when
@@ -328,7 +332,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         self.finish_sample(start, &summary);
         let (answer, in_headers) = Answer::new(status, &summary);
         let decided = Decided { answer, in_headers };
-        (decided, lifecycle::Decided::of(&summary, now_ns))
+        (decided, lifecycle::Decided::of(&summary, now))
     }
 
     /// Removes the checks that this pass does not decide. The error means that none is left for it.
@@ -344,10 +348,10 @@ impl<R: RequestContext> Evaluator<'_, R> {
         pass: Pass,
         batch: &mut Batch,
         outcomes: &mut Vec<(RuleIdx, Counter)>,
-        now_ns: u64,
+        now: ClusterTime,
     ) -> Result<(), Undecided> {
         if let Pass::BeforeDelays { has_queued_caps } = pass {
-            match lifecycle::delay_first(batch, self, has_queued_caps, now_ns) {
+            match lifecycle::delay_first(batch, self, has_queued_caps, now) {
                 First::Rest => return Err(Undecided::Postponed),
                 // A rule that is skipped now may apply after the wait. spec: que-8
                 First::Delay => outcomes.clear(),

@@ -13,7 +13,7 @@ use gabion_pipeline::activity::UNMATCHED_MIN;
 use gabion_pipeline::caller::Caller;
 use gabion_pipeline::stats::Said;
 use gabion_pipeline::{Check, Entry, Finding, Rules as _, Summary};
-use gabion_rule::RuleIdx;
+use gabion_rule::{ClusterTime, RuleIdx};
 use gabion_table::RawMem;
 
 use super::{Delay, Evaluator, RequestContext, Warning};
@@ -107,7 +107,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
             name: &|| self.name_of_key(rule, &self.settings.formatter),
             delay_ms: delay.ms,
             is_enforced: delay.is_enforced,
-            now_ns: self.zone_time_ns(zone),
+            now: self.zone_time(zone),
         });
     }
 
@@ -131,18 +131,18 @@ impl<R: RequestContext> Evaluator<'_, R> {
     /// Records a key that is over its limit, for the list of denied keys, for bans and for events.
     pub(super) fn record_denial(&self, finding: Finding<'_>) {
         if let Some(zone) = self.zone(finding.check.zone) {
-            self.recorder().denial(finding, self.zone_time_ns(zone));
+            self.recorder().denial(finding, self.zone_time(zone));
         }
     }
 
     /// Raises an event if the charge that ends a request has reached a threshold of `notify`.
     #[cold]
-    pub(super) fn notify_without_key(&self, finding: Finding<'_>, now_ns: u64) {
+    pub(super) fn notify_without_key(&self, finding: Finding<'_>, now: ClusterTime) {
         if let Some(events) = crate::memory::events::get() {
             let decided = Decided {
                 rules: &self.catalog.table,
                 finding,
-                now_ns,
+                now,
                 name: None,
             };
             events.notify(decided, self);

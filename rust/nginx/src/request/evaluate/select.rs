@@ -24,10 +24,10 @@ use crate::limits::BINDS_MAX;
 use crate::memory::zone::Zone;
 use crate::request::truth::is_true;
 
-/// The request's attributes by slot, each read at most once.
+/// The request's attributes by index, each read at most once.
 pub(super) struct Attributes<'a, R> {
     evaluator: &'a Evaluator<'a, R>,
-    /// By slot; `None` until the attribute is read.
+    /// By index; `None` until the attribute is read.
     known: ArrayVec<Cell<Option<Found<'a>>>, BINDS_MAX>,
 }
 
@@ -35,8 +35,8 @@ impl<'a, R: RequestContext> Attributes<'a, R> {
     /// Evaluates an attribute and caches it. This is out of line, so that reading a cached value
     /// need not save any registers.
     #[inline(never)]
-    fn read_first(&self, slot: u16, known: &Cell<Option<Found<'a>>>) -> Found<'a> {
-        let value = self.evaluator.read(Variable::Attribute(slot.into()));
+    fn read_first(&self, index: u16, known: &Cell<Option<Found<'a>>>) -> Found<'a> {
+        let value = self.evaluator.read(Variable::Attribute(index.into()));
         let found = value.map_or(Found::Failed, Found::of);
         known.set(Some(found));
         found
@@ -44,14 +44,14 @@ impl<'a, R: RequestContext> Attributes<'a, R> {
 }
 
 impl<'x, 'a: 'x, R: RequestContext> Source<'x> for Attributes<'a, R> {
-    fn raw(&self, slot: u16) -> Found<'x> {
-        self.found(slot)
+    fn raw(&self, index: u16) -> Found<'x> {
+        self.found(index)
     }
 
     #[inline(always)]
-    fn found(&self, slot: u16) -> Found<'x> {
-        match self.known.get(usize::from(slot)) {
-            Some(known) => known.get().unwrap_or_else(|| self.read_first(slot, known)),
+    fn found(&self, index: u16) -> Found<'x> {
+        match self.known.get(usize::from(index)) {
+            Some(known) => known.get().unwrap_or_else(|| self.read_first(index, known)),
             None => Found::Failed,
         }
     }
@@ -70,8 +70,8 @@ impl<'x, 'a: 'x, R: RequestContext> Source<'x> for Attributes<'a, R> {
     /// The path as the client sent it, if the attribute is `$uri`, which nginx decodes and may
     /// rewrite.
     #[inline(always)]
-    fn as_sent(&self, slot: u16) -> Option<&'x [u8]> {
-        let source = self.evaluator.catalog.sources.get(usize::from(slot))?;
+    fn as_sent(&self, index: u16) -> Option<&'x [u8]> {
+        let source = self.evaluator.catalog.sources.get(usize::from(index))?;
         if source.template == "$uri" {
             Some(self.evaluator.request.target())
         } else {
@@ -280,7 +280,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         self.with_attributes_given(&[], f)
     }
 
-    /// As `with_attributes`, but the `given` values override those of their slots. Costs use this
+    /// As `with_attributes`, but the `given` values override those at their indices. Costs use this
     /// for values from before a redirect.
     #[inline(always)]
     pub(super) fn with_attributes_given<'s, T>(
@@ -292,12 +292,12 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
             evaluator: self,
             known: ArrayVec::new(),
         };
-        let slots = self.catalog.sources.iter().take(BINDS_MAX);
+        let sources = self.catalog.sources.iter().take(BINDS_MAX);
         // The status is absent until the response is known.
-        let at_start = slots.map(|slot| slot.is_status.then_some(Found::Absent));
+        let at_start = sources.map(|source| source.is_status.then_some(Found::Absent));
         source.known.extend(at_start.map(Cell::new));
-        for (slot, value) in given {
-            source.known[*slot].set(Some(Found::of(value)));
+        for (index, value) in given {
+            source.known[*index].set(Some(Found::of(value)));
         }
         Resolver::with(self.table().attributes(), &source, f)
     }
@@ -346,8 +346,8 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         let attributes = self.catalog.table.attributes();
         // Returns `None` if the policy has no `client_address`.
         attributes.client_name()?;
-        let source = |slot: u16| {
-            let value = self.request.value(Variable::Attribute(slot.into()));
+        let source = |index: u16| {
+            let value = self.request.value(Variable::Attribute(index.into()));
             value.map_or(Found::Failed, Found::of)
         };
         Resolver::with(attributes, &source, Resolver::client_address)
@@ -444,7 +444,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
     /// The search of [`Evaluator::has_held_client`], which runs only if any client is held.
     #[inline(never)]
     fn is_among(&self, keys: &DeniedKeys, zone: &Zone<RawMem>, checks: &[Check]) -> bool {
-        let now_ms = self.zone_time_ns(zone) / 1_000_000;
+        let now_ms = self.zone_time(zone).as_millis();
         if self.held_client(keys, now_ms).is_some() {
             return true;
         }

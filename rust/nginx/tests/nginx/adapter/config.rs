@@ -123,7 +123,8 @@ fn another_build_of_the_same_version_is_refused() {
         binary[at..at + to.len()].copy_from_slice(to);
     }
     let folder = Folder::new();
-    let (bytes, path) = (folder.0.join("bytes"), folder.0.join("nginx-disguised"));
+    let bytes = folder.0.join("bytes");
+    let path = folder.0.join("nginx-disguised");
     fs::write(&bytes, binary).unwrap();
     // Another process writes the executable: a concurrent fork could keep it open for writing.
     assert!(

@@ -353,7 +353,8 @@ fn a_cost_that_is_no_number_or_is_read_too_early_is_reported() {
 fn a_dry_run_that_covers_only_limits_of_another_kind_is_reported() {
     let zones = "gabion_limit_rule r $uri rate=9r/s; gabion_limit_conn_zone $uri zone=c:1m; \
         gabion_limit_req_zone $uri zone=q:1m rate=1r/s; limit_req_zone $uri zone=n:1m rate=1r/s;";
-    let (ours, theirs) = ("gabion_limit_req_dry_run on;", "limit_req_dry_run on;");
+    let ours = "gabion_limit_req_dry_run on;";
+    let theirs = "limit_req_dry_run on;";
     for (server, location, part) in [
         (ours, "gabion_limit r;", "add dry_run to its rules"),
         (theirs, "gabion_limit r;", "add dry_run to its rules"),

@@ -195,7 +195,8 @@ fn missing(folder: &Folder, http: &str, (directive, words, advice): (&str, &str,
 
 #[test]
 fn invalid_values_in_http_are_rejected_with_directive_fix_and_line() {
-    let (folder, mut all) = (folder(), String::new());
+    let folder = folder();
+    let mut all = String::new();
     for case in cases(HTTP_CASES) {
         let (directive, words, _) = case;
         let line = format!("{directive} {words};").replace("DIR", &folder.0.display().to_string());
@@ -207,7 +208,8 @@ fn invalid_values_in_http_are_rejected_with_directive_fix_and_line() {
 
 #[test]
 fn invalid_values_in_a_location_are_rejected_with_directive_fix_and_line() {
-    let (folder, mut all) = (folder(), String::new());
+    let folder = folder();
+    let mut all = String::new();
     for case in cases(LOCATION_CASES) {
         let (directive, words, _) = case;
         for (before, after) in [
@@ -235,7 +237,8 @@ gabion_limit_rule gabion_limit_rule p user:$http_x_user; => with gabion_bind KEY
 
 #[test]
 fn mistakes_between_a_policy_and_its_nginx_name_the_line_to_write() {
-    let (folder, mut all) = (folder(), String::new());
+    let folder = folder();
+    let mut all = String::new();
     let policy = "limits:\n- {name: p, domain: edge, match: request, rate: 5r/s, \
                   descriptors: [{key: user}]}\n";
     let odd = "- {name: q, domain: edge, match: request, rate: 5r/s, \

@@ -158,7 +158,8 @@ fn tcp_sessions_wait_in_order_and_only_one_that_closes_in_silence_frees_its_plac
 
 #[test]
 fn tcp_sessions_are_limited_in_number_rate_and_bytes_without_http() {
-    let (backend, [open, trial, rate, bytes]) = (Backend::new(), [(); 4].map(|()| tcp_port()));
+    let backend = Backend::new();
+    let [open, trial, rate, bytes] = [(); 4].map(|()| tcp_port());
     let proxy = Proxy::start(&format!(
         "stream {{ gabion_limit_conn_zone $binary_remote_addr zone=addr:1m;
           gabion_limit_zone zone=z:1m;
@@ -202,7 +203,8 @@ fn a_udp_session_holds_its_slot_until_it_is_answered() {
         socket.set_read_timeout(Some(PATIENCE)).unwrap();
         socket
     };
-    let (backend, port) = (socket(), udp_port());
+    let backend = socket();
+    let port = udp_port();
     let proxy = Proxy::start(&format!(
         "stream {{ gabion_limit_conn_zone $binary_remote_addr zone=addr:1m;
           log_format told '$status $gabion_limit_conn_status'; access_log sessions.log told;
@@ -210,7 +212,8 @@ fn a_udp_session_holds_its_slot_until_it_is_answered() {
             proxy_pass {}; }} }}",
         backend.local_addr().unwrap()
     ));
-    let (clients, mut got) = ([(); 3].map(|()| socket()), [0]);
+    let clients = [(); 3].map(|()| socket());
+    let mut got = [0];
     let send = |n: u8| {
         clients[usize::from(n)]
             .send_to(&[n], ("127.0.0.1", port))
@@ -230,13 +233,13 @@ fn a_udp_session_holds_its_slot_until_it_is_answered() {
 /// One instance has `stream` before `http`, one after it, and one has only `stream`.
 #[test]
 fn stream_and_http_share_one_cluster_in_any_order() {
-    let (backend, peers) = (
-        Backend::new(),
-        [(); 3].map(|()| format!("127.0.0.1:{}", udp_port())),
-    );
-    let (streams, pages) = ([(); 3].map(|()| tcp_port()), [(); 3].map(|()| tcp_port()));
+    let backend = Backend::new();
+    let peers = [(); 3].map(|()| format!("127.0.0.1:{}", udp_port()));
+    let streams = [(); 3].map(|()| tcp_port());
+    let pages = [(); 3].map(|()| tcp_port());
     let _members = [0, 1, 2].map(|n| {
-        let (own, all) = (&peers[n], peers.join(" "));
+        let own = &peers[n];
+        let all = peers.join(" ");
         let gossip =
             format!("gabion_gossip_bind {own}; gabion_peers {all}; gabion_exact_timeout max=60s;");
         let (in_stream, in_http) = if n == 0 {

@@ -47,7 +47,8 @@ pub(crate) struct Frozen {
 }
 
 fn set_time(folder: &Folder, now_ns: u64) -> PathBuf {
-    let (next, link) = (folder.0.join("next"), folder.0.join("now"));
+    let next = folder.0.join("next");
+    let link = folder.0.join("now");
     std::os::unix::fs::symlink(now_ns.to_string(), &next).expect("a link");
     std::fs::rename(next, &link).expect("renamed");
     link
@@ -56,10 +57,8 @@ fn set_time(folder: &Folder, now_ns: u64) -> PathBuf {
 impl Frozen {
     pub(crate) fn start(workers: &'static str, http: &str) -> Frozen {
         // Ahead of the real clock, which the module reads outside of requests.
-        let (folder, now_ns) = (
-            Folder::new(),
-            gabion_driver::monotonic_ns() + 600 * SECOND_NS,
-        );
+        let folder = Folder::new();
+        let now_ns = gabion_driver::monotonic_now().as_nanos() + 600 * SECOND_NS;
         let link = set_time(&folder, now_ns).display().to_string();
         let shim = library(&folder, "clock", &SHIM.replace("LINK", &link));
         let environment = Environment {

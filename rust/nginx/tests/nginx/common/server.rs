@@ -167,7 +167,8 @@ impl Nginx {
         http: &str,
     ) -> Nginx {
         avoid_midnight(120);
-        let (port, more) = (tcp_port(), environment.more.to_owned());
+        let port = tcp_port();
+        let more = environment.more.to_owned();
         let config = full_config(&folder, port, &main_context(workers, &more), http);
         folder.write("nginx.conf", &config);
         let mut command = Command::new(nginx_binary());
@@ -209,7 +210,8 @@ impl Nginx {
     /// Checks a response against `STATUS | Name: value | ...`. A missing header is `-`.
     #[track_caller]
     pub(crate) fn expect(&self, path: &str, extra: &str, expected: &str) -> Response {
-        let (response, mut parts) = (self.get_with(path, extra), expected.split(" | "));
+        let response = self.get_with(path, extra);
+        let mut parts = expected.split(" | ");
         assert_eq!(parts.next(), Some(&*response.status.to_string()), "{path}");
         for (name, value) in parts.map(|part| part.split_once(": ").expect(part)) {
             assert_eq!(response.header(name).unwrap_or("-"), value, "{path} {name}");

@@ -77,7 +77,9 @@ impl Generator {
     }
 
     fn zone(&mut self, key: &str) {
-        let (zone, rate, (burst, delay)) = (self.shapes.len(), self.pick(&RATES), self.shape());
+        let zone = self.shapes.len();
+        let rate = self.pick(&RATES);
+        let (burst, delay) = self.shape();
         self.shapes.push((burst, delay));
         let size = self.pick(&["32k", "1M"]);
         let delay = delay.map_or(String::new(), |delay| format!("delay={delay}"));
@@ -151,7 +153,8 @@ impl Generator {
             match symbol {
                 '!' if self.native => self.limit(ZONES + 1),
                 '!' | '%' | '&' => {
-                    let (limits, status) = (self.pick(&[0, 0, 1, 1, 2, 3]), self.below(4) == 0);
+                    let limits = self.pick(&[0, 0, 1, 1, 2, 3]);
+                    let status = self.below(4) == 0;
                     self.level(limits, status, symbol != '&');
                 }
                 _ => self.texts.iter_mut().for_each(|text| text.push(symbol)),
@@ -233,7 +236,8 @@ impl Client {
         connection
             .send_raw(&request.replace("HOST", self.host))
             .expect("sent");
-        let (id, mut is_delayed) = (format!("&id={id}&"), false);
+        let id = format!("&id={id}&");
+        let mut is_delayed = false;
         let server = format!("server: {},", self.host);
         wait_for("a response or a delay", || {
             let log = nginx.log();

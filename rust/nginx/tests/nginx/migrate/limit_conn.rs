@@ -102,7 +102,8 @@ impl Side {
     }
 
     fn start(config: &str, prefix: &'static str) -> Side {
-        let (backend, http2_port) = (Backend::new(), tcp_port());
+        let backend = Backend::new();
+        let http2_port = tcp_port();
         let nginx = Nginx::start("1", &Side::render(config, prefix, &backend, http2_port));
         Side {
             nginx,
@@ -194,7 +195,8 @@ fn compare(seed: u64) -> String {
     let mut config = random.config();
     let mut sides = ["", "gabion_"].map(|prefix| Side::start(&config, prefix));
     for step in 0..120 {
-        let (action, open) = (random.below(40), sides[0].open.len());
+        let action = random.below(40);
+        let open = sides[0].open.len();
         if action == 0 {
             config = random.config();
             for side in &sides {

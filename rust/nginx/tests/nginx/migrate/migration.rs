@@ -133,7 +133,8 @@ fn headers_and_bodies_are_available_on_request() {
 fn instances_with_different_bursts_share_a_zone() {
     let ports = [udp_port(), udp_port()];
     let [wide, narrow] = [(0, 50), (1, 20)].map(|(me, burst): (usize, u32)| {
-        let (bind, peer) = (ports[me], ports[1 - me]);
+        let bind = ports[me];
+        let peer = ports[1 - me];
         let http = site(&format!("limit_req zone=z burst={burst} nodelay;"));
         let gossip = format!("gabion_gossip_bind 127.0.0.1:{bind}; gabion_peers 127.0.0.1:{peer};");
         Nginx::start("1", &(gossip + &http))

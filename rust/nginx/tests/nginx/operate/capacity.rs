@@ -94,7 +94,8 @@ fn the_last_of_a_thousand_zones_is_replicated() {
         )
     });
     let zones = zones.collect::<Vec<_>>().join("\n");
-    let (a, b) = (udp_port(), udp_port());
+    let a = udp_port();
+    let b = udp_port();
     let [one, two] = [(a, b), (b, a)].map(|(own, peer)| {
         let gossip = format!("gabion_gossip_bind 127.0.0.1:{own}; gabion_peers 127.0.0.1:{peer};");
         Nginx::start("1", &config(&(gossip + &zones)))

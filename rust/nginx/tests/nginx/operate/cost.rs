@@ -121,10 +121,8 @@ fn a_decision_makes_no_system_call() {
     };
     let nginx = Nginx::start_with(folder, "1", &environment, HTTP);
     for (path, other, status) in PAIRS {
-        let (with, without) = (
-            system_calls(&nginx, path, status),
-            system_calls(&nginx, other, status),
-        );
+        let with = system_calls(&nginx, path, status);
+        let without = system_calls(&nginx, other, status);
         assert!(without >= REQUESTS, "{without}");
         // Allow for calls in progress when the tracer attaches, but not for one per request.
         assert!(
@@ -194,7 +192,8 @@ fn a_decision_does_not_allocate_on_the_heap() {
         allocations() - before
     };
     for (path, other, status) in PAIRS {
-        let (with, without) = (count_for(path, status), count_for(other, status));
+        let with = count_for(path, status);
+        let without = count_for(other, status);
         // nginx itself allocates for each request, which shows that the shim works.
         assert!(without >= REQUESTS as u64, "{without}");
         // nginx may still be finishing the first or the last request when the count is read.

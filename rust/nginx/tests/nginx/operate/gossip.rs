@@ -34,11 +34,10 @@ fn wait_until_connected(a: &Nginx, b: &Nginx) {
 
 #[test]
 fn two_instances_share_one_limit_and_outlive_the_leader() {
-    let (a, b) = (udp_port(), udp_port());
-    let (one, two) = (
-        Nginx::start("2", &member(a, &[b], "")),
-        Nginx::start("2", &member(b, &[a], "")),
-    );
+    let a = udp_port();
+    let b = udp_port();
+    let one = Nginx::start("2", &member(a, &[b], ""));
+    let two = Nginx::start("2", &member(b, &[a], ""));
     wait_until_connected(&one, &two);
     assert_eq!(one.statuses("/?k=x", 40), [200; 40]);
     two.wait_for_remaining("/?k=x", 60);
@@ -62,7 +61,8 @@ fn two_instances_share_one_limit_and_outlive_the_leader() {
 // spec: pmp-18
 #[test]
 fn an_idle_instance_rests_and_a_request_ends_that() {
-    let (a, b) = (udp_port(), udp_port());
+    let a = udp_port();
+    let b = udp_port();
     let one = Nginx::start("2", &member(a, &[b], ""));
     let two = Nginx::start("2", &member(b, &[a], ""));
     wait_until_connected(&one, &two);
@@ -80,7 +80,8 @@ fn an_idle_instance_rests_and_a_request_ends_that() {
 
 #[test]
 fn every_log_line_ends_with_an_event_name() {
-    let (a, b) = (udp_port(), udp_port());
+    let a = udp_port();
+    let b = udp_port();
     let one = Nginx::start("1", &member(a, &[b], ""));
     let two = Nginx::start("1", &member(b, &[a], ""));
     wait_until_connected(&one, &two);
@@ -99,7 +100,8 @@ fn every_log_line_ends_with_an_event_name() {
 
 #[test]
 fn a_reload_hands_gossip_over_though_a_client_is_slow() {
-    let (a, b) = (udp_port(), udp_port());
+    let a = udp_port();
+    let b = udp_port();
     // The cache's helper processes have worker number 0, too, and must not gossip.
     let cache = "proxy_cache_path DIR/cache keys_zone=c:1m;";
     let one = Nginx::start("1", &member(a, &[b], cache));
@@ -138,7 +140,8 @@ fn a_port_in_use_is_logged_and_limits_apply_locally() {
 
 #[test]
 fn the_same_rule_in_nginx_and_in_gabiond_is_one_set_of_counters() {
-    let (a, b) = (udp_port(), udp_port());
+    let a = udp_port();
+    let b = udp_port();
     let limits = "- {name: other, limiter: shared, domain: edge, rate: 100r/w, \
                   descriptors: [{key: k}]}\n";
     let gabiond = Gabiond::start(limits, b, a);
@@ -164,7 +167,8 @@ fn wait_until_ready(nginx: &Nginx) {
 
 #[test]
 fn an_instance_is_ready_once_it_has_its_peers_counts_and_stays_so_through_a_reload() {
-    let (a, b) = (udp_port(), udp_port());
+    let a = udp_port();
+    let b = udp_port();
     let one = Nginx::start("1", &member(a, &[b], ""));
     assert_eq!(one.statuses("/?k=x", 100), [200; 100]);
     wait_until_ready(&one);
@@ -183,7 +187,8 @@ fn an_instance_is_ready_once_it_has_its_peers_counts_and_stays_so_through_a_relo
 #[test]
 fn a_reload_that_replaces_zones_keeps_readiness_unless_it_loses_the_counts() {
     // The peer never answers, so each driver takes seconds to catch up.
-    let (own, absent) = (udp_port(), udp_port());
+    let own = udp_port();
+    let absent = udp_port();
     let nginx = Nginx::start("2", &member(own, &[absent], ""));
     wait_until_ready(&nginx);
     let gossip = |field: &str| nginx.state()["gossip"][field].as_u64();
@@ -191,7 +196,8 @@ fn a_reload_that_replaces_zones_keeps_readiness_unless_it_loses_the_counts() {
     let zone = "gabion_limit_zone zone=first:1m; gabion_limit_rule f $uri zone=first rate=1r/s;";
     let moved = zone.to_owned() + &added.replace("rate=", "zone=z rate=");
     for http in [&added, &moved] {
-        let (session, takeovers) = (gossip("session"), gossip("takeovers"));
+        let session = gossip("session");
+        let takeovers = gossip("takeovers");
         nginx.reload(http);
         wait_for("the next driver", || {
             assert_eq!(nginx.get("/readyz").status, 200);
@@ -208,7 +214,8 @@ fn a_reload_that_replaces_zones_keeps_readiness_unless_it_loses_the_counts() {
 
 #[test]
 fn instances_with_different_key_secrets_warn() {
-    let (a, b) = (udp_port(), udp_port());
+    let a = udp_port();
+    let b = udp_port();
     let folder = crate::common::server::Folder::new();
     folder.write("secret", &"5a".repeat(16));
     let one = Nginx::start_in(

@@ -19,7 +19,8 @@ fn member(own: u16, more: &str) -> String {
 fn pair(settings: [&str; 2]) -> [Nginx; 2] {
     let ports = [udp_port(), udp_port()];
     [0, 1].map(|at| {
-        let (folder, letter) = (Folder::new(), ["a", "b"][at]);
+        let folder = Folder::new();
+        let letter = ["a", "b"][at];
         folder.write("keys", &format!("1:{}", letter.repeat(64)));
         let more = format!("gabion_peers 127.0.0.1:{}; {}", ports[1 - at], settings[at]);
         Nginx::start_in(folder, "1", &member(ports[at], &more.replace('@', letter)))
@@ -74,12 +75,11 @@ fn every_broken_cluster_is_an_error_that_names_its_cause() {
 
 #[test]
 fn reloads_rollouts_upgrades_and_leaves_log_no_errors() {
-    let (a, b) = (udp_port(), udp_port());
+    let a = udp_port();
+    let b = udp_port();
     let peers = format!("gabion_peers 127.0.0.1:{a} 127.0.0.1:{b};");
-    let (one, two) = (
-        Nginx::start("daemon", &member(a, &peers)),
-        Nginx::start("1", &member(b, &peers)),
-    );
+    let one = Nginx::start("daemon", &member(a, &peers));
+    let two = Nginx::start("1", &member(b, &peers));
     wait_for_peer(&one);
     for (from, to) in [("", ""), ("z:1m", "z:2m"), ("100r/w", "200r/w")] {
         let session = || two.state()["gossip"]["session"].as_u64();
@@ -131,7 +131,8 @@ fn an_idle_worker_dates_the_lines_of_gossip_by_the_clock() {
     wait_for("another second", || local_time() > before);
     signal_to(leaving.master_pid(), "QUIT");
     idle.log_line("peer down");
-    let (log, after) = (idle.log(), local_time());
+    let log = idle.log();
+    let after = local_time();
     let line = log
         .lines()
         .rfind(|line| line.contains("peer down"))

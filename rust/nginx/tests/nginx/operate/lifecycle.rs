@@ -58,7 +58,8 @@ fn a_zone_keeps_its_counts_when_its_size_or_rules_change() {
 fn killed_workers_leave_the_counts_and_block_nobody() {
     let rule = "gabion_limit_rule a k:$server_port rate=100000000r/w;";
     let nginx = Nginx::start("4", &with("1m", rule));
-    let (load, answered) = (Load::default(), AtomicU64::new(0));
+    let load = Load::default();
+    let answered = AtomicU64::new(0);
     std::thread::scope(|scope| {
         let _load = load.until_dropped();
         for _ in 0..4 {

@@ -17,7 +17,8 @@ const GABIOND_ONLY: &str = "process_ gabion_port_ gabion_tls_ gabion_grpc_ gabio
 
 /// Both adapters as peers, with different limits so that they report a difference.
 fn pair() -> (Nginx, Gabiond) {
-    let (a, b) = (udp_port(), udp_port());
+    let a = udp_port();
+    let b = udp_port();
     let limits = "- {name: r, domain: edge, rate: 2r/w, descriptors: [{key: k}], if_flag: f, \
                   metric_values: [k]}\nflags: {f: }\nobserve: {sample: 1}\n";
     let http = format!(
@@ -61,7 +62,8 @@ fn json_names(value: &Value, parent: &str, names: &mut BTreeSet<String>) {
 
 /// Waits until the metrics and the JSON `pages` have every name; some need a peer's answer.
 fn expect_names(port: u16, pages: &[(&str, &str)], expected: &str) -> BTreeSet<String> {
-    let (mut parent, mut names) = ("", BTreeSet::new());
+    let mut parent = "";
+    let mut names = BTreeSet::new();
     for word in expected.split_whitespace() {
         if word.ends_with(':') {
             parent = word;

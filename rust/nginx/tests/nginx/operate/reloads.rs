@@ -203,7 +203,8 @@ fn hits_count_while_a_reload_that_replaces_their_zone_retries_a_busy_port() {
     );
     let nginx = Nginx::start("1", &limited(rule, "r"));
     assert_eq!(nginx.statuses("/?k=x", 10), [200; 10]);
-    let (master, old_worker) = (nginx.master_pid(), nginx.workers()[0]);
+    let master = nginx.master_pid();
+    let old_worker = nginx.workers()[0];
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
     nginx.change(&format!("{added} server {{ listen {address}; }}"));

@@ -90,15 +90,14 @@ fn a_rule_is_right_at_its_first_request_after_any_absence() {
 
 #[test]
 fn a_removed_rule_keeps_its_reset_and_learns_the_hits_of_peers() {
-    let (a, b) = (udp_port(), udp_port());
+    let a = udp_port();
+    let b = udp_port();
     let [here, there] = [(a, b), (b, a)].map(|(own, peer)| {
         format!("gabion_gossip_bind 127.0.0.1:{own}; gabion_peers 127.0.0.1:{peer};")
     });
     let names = ["window", "bucket"];
-    let (one, two) = (
-        start(&config(&here, &names)),
-        start(&config(&there, &names)),
-    );
+    let one = start(&config(&here, &names));
+    let two = start(&config(&there, &names));
     one.statuses("/window?k=x", 7);
     let token = "Authorization: Bearer 0123456789abcdef\r\n";
     let reset = Connection::open(one.port)

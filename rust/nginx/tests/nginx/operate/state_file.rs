@@ -38,10 +38,8 @@ fn quit(nginx: Nginx) {
 }
 
 pub(crate) fn metric(nginx: &Nginx, series: &str) -> u64 {
-    let (page, name) = (
-        nginx.get("/metrics").body,
-        format!("gabion_state_file_{series} "),
-    );
+    let page = nginx.get("/metrics").body;
+    let name = format!("gabion_state_file_{series} ");
     let value = page.lines().find_map(|line| line.strip_prefix(&name));
     value.expect("the series").parse().expect("a number")
 }

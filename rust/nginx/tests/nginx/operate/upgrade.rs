@@ -110,7 +110,8 @@ fn an_instance_that_ends_right_after_it_has_freed_the_port_still_shares_its_hits
 
 /// Also returns nginx's configuration.
 fn beside_gabiond(workers: &'static str) -> (Nginx, Gabiond, String) {
-    let (own, other) = (udp_port(), udp_port());
+    let own = udp_port();
+    let other = udp_port();
     let limits = "- {name: a, domain: edge, rate: 100r/w, descriptors: [{key: k}]}\n";
     let gabiond = Gabiond::start(limits, other, own);
     let peers = format!("gabion_peers 127.0.0.1:{other};");

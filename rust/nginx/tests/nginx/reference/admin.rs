@@ -130,7 +130,8 @@ fn a_command_that_a_reload_interrupts_goes_to_the_next_leader() {
 
 #[test]
 fn a_key_reset_in_either_adapter_unblocks_it_in_both() {
-    let (a, b) = (udp_port(), udp_port());
+    let a = udp_port();
+    let b = udp_port();
     let limits = "- {name: window, domain: edge, rate: 1r/w, descriptors: [{key: w}]}\n\
                   - {name: bucket, domain: edge, rate: 1r/w, burst: 1, descriptors: [{key: b}]}\n";
     let gabiond = Gabiond::start(limits, b, a);

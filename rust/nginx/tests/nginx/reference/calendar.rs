@@ -5,7 +5,9 @@ use crate::common::server::{Folder, Nginx, signal_to, udp_port, wait_for, wait_f
 
 #[test]
 fn a_calendar_month_replicates_and_survives_a_restart() {
-    let (own, peer, disk) = (udp_port(), udp_port(), Folder::new());
+    let own = udp_port();
+    let peer = udp_port();
+    let disk = Folder::new();
     let site = format!(
         "gabion_limit_zone zone=z:1m; gabion_state_file {}/state;
          gabion_limit_rule plan k:$arg_k rate=100r/mo window=calendar_month domain=edge;
@@ -17,7 +19,8 @@ fn a_calendar_month_replicates_and_survives_a_restart() {
     );
     let limits = "- {name: plan, domain: edge, rate: 100r/mo, window: calendar_month, \
                   descriptors: [{key: k}]}\n";
-    let (gabiond, nginx) = (Gabiond::start(limits, peer, own), Nginx::start("2", &site));
+    let gabiond = Gabiond::start(limits, peer, own);
+    let nginx = Nginx::start("2", &site);
     assert_eq!(nginx.statuses("/?k=x", 40), [200; 40]);
     let left = wait_for_remaining(60, || gabiond.hit(&[("k", "x")]).1);
     let left = nginx.wait_for_remaining("/?k=x", left);

@@ -25,7 +25,8 @@ fn admitted(nginx: &Nginx, path: &str) -> usize {
 
 #[test]
 fn a_reset_and_a_flag_reach_nginx_and_outlive_a_reload_without_peers() {
-    let (own, other) = (udp_port(), udp_port());
+    let own = udp_port();
+    let other = udp_port();
     let start = |http: &str| {
         let folder = Folder::new();
         folder.write("keys", KEY);

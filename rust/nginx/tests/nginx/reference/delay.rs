@@ -85,7 +85,8 @@ fn a_body_that_arrives_during_the_delay_reaches_the_upstream() {
         );
         let site = Frozen::start("1", &http(limit, &locations));
         let head = "POST /post HTTP/1.1\r\nHost: x\r\nContent-Length: 20000\r\n\r\n";
-        let (mut connection, body) = (delayed(&site.nginx, head), "0123456789".repeat(2_000));
+        let mut connection = delayed(&site.nginx, head);
+        let body = "0123456789".repeat(2_000);
         connection.send_raw(&body).expect("sent");
         site.advance(250);
         assert_eq!(connection.receive().expect("a response").body, body);
@@ -131,7 +132,8 @@ fn status_and_metrics_count_the_delays_that_the_access_log_shows() {
     let labels = ["limit_req\",rule=\"limit_req:z", "nginx\",rule=\"z"];
     for ((limit, rule), labels) in LIMITS.into_iter().zip(["limit_req:z", "z"]).zip(labels) {
         let site = Frozen::start("1", &http(limit, dry));
-        let (nginx, mut waiting) = (&site.nginx, delayed(&site.nginx, GET));
+        let nginx = &site.nginx;
+        let mut waiting = delayed(&site.nginx, GET);
         nginx.statuses("/dry", 2);
         site.advance(250);
         assert_eq!(waiting.receive().unwrap().status, 200);

@@ -186,7 +186,8 @@ fn a_parallel_burst_gets_exactly_the_limit() {
         });
         assert_eq!(requests.sum::<u64>(), 6 * 5);
 
-        let (first, waits) = (&cluster.members[0], cluster.waits(&["granted", "denied"]));
+        let first = &cluster.members[0];
+        let waits = cluster.waits(&["granted", "denied"]);
         assert_eq!(first.statuses("/trial?k=trial", 3), [200; 3]);
         assert_eq!(
             cluster.waits(&["granted", "denied"]),
@@ -293,7 +294,8 @@ fn a_killed_workers_grants_return() {
     let nginx = &cluster.members[0];
     let leader = nginx.state()["gossip"]["leader_pid"].take();
     let (_client, _login, holder) = until("a login through the other worker", || {
-        let (client, (login, pid)) = (cluster.send("/login?k=a", 1), cluster.login());
+        let client = cluster.send("/login?k=a", 1);
+        let (login, pid) = cluster.login();
         (leader != pid).then_some((client, login, pid))
     });
     signal_to(holder, "KILL");
@@ -381,9 +383,11 @@ fn workers_leave_a_stopped_leader() {
 #[test]
 fn reloads_keep_the_limit_and_the_logins_in_flight() {
     Cluster::check(2, |cluster| {
-        let (nginx, config) = (&cluster.members[0], &cluster.configs[0]);
+        let nginx = &cluster.members[0];
+        let config = &cluster.configs[0];
         let in_flight = (cluster.send("/login?k=a", 5), cluster.logins(5));
-        let (old, mut passed) = (nginx.workers(), 0);
+        let old = nginx.workers();
+        let mut passed = 0;
         let leader = || nginx.state()["gossip"]["leader_pid"].as_u64().unwrap();
         nginx.signal(nginx.master_pid(), "HUP");
         wait_for("a new leader", || {

@@ -4,7 +4,8 @@ use crate::common::server::*;
 use crate::http::Connection;
 
 fn pair(http: &str) -> [Nginx; 2] {
-    let (a, b) = (udp_port(), udp_port());
+    let a = udp_port();
+    let b = udp_port();
     [(a, b, "local"), (b, a, "")].map(|(own, peer, local)| {
         let gossip = format!("gabion_gossip_bind 127.0.0.1:{own}; gabion_peers 127.0.0.1:{peer};");
         let folder = Folder::new();

@@ -31,13 +31,15 @@ fn start(option: &str) -> Nginx {
 fn a_cost_of_one_changes_nothing() {
     // A cost is such a feature.
     let servers = ["", "cost=1"].map(start);
-    let (mut seed, mut statuses) = (1_usize, std::collections::BTreeSet::new());
+    let mut seed = 1_usize;
+    let mut statuses = std::collections::BTreeSet::new();
     let mut below = |n: usize| {
         seed = seed * 48_271 % 0x7fff_ffff;
         seed % n
     };
     for _ in 0..1_200 {
-        let (a, b) = ("a".repeat(below(34)), "b".repeat(below(34)));
+        let a = "a".repeat(below(34));
+        let b = "b".repeat(below(34));
         let path = format!("/{}?a={a}&b={b}&c={}", below(8), below(2));
         let [plain, rare] = servers.each_ref().map(|nginx| {
             let response = nginx.get(&path);

@@ -30,11 +30,10 @@ fn is_up(state: &Value) -> bool {
 
 #[test]
 fn the_rules_of_every_zone_are_shared() {
-    let (a, b) = (udp_port(), udp_port());
-    let (one, two) = (
-        Nginx::start("2", &two_zones(a, b)),
-        Nginx::start("2", &two_zones(b, a)),
-    );
+    let a = udp_port();
+    let b = udp_port();
+    let one = Nginx::start("2", &two_zones(a, b));
+    let two = Nginx::start("2", &two_zones(b, a));
     wait_for("both to hear each other", || {
         is_up(&one.state()) && is_up(&two.state())
     });
@@ -80,7 +79,8 @@ fn wait_for_bounds(nginx: &Nginx) {
 
 #[test]
 fn every_worker_shows_the_state_of_gossip() {
-    let (a, b) = (udp_port(), udp_port());
+    let a = udp_port();
+    let b = udp_port();
     let limits = "- {name: a, domain: edge, rate: 100r/w, descriptors: [{key: k}]}\n\
                   - {name: b, domain: edge, rate: 50r/w, descriptors: [{key: k}]}\n";
     let gabiond = Gabiond::start(limits, b, a);
@@ -108,8 +108,10 @@ fn every_worker_shows_the_state_of_gossip() {
     });
     wait_for_bounds(&nginx);
     // nginx has all of gabiond's keys, plus a few of its own.
-    let (state, snapshot) = (nginx.state(), gabiond.snapshot());
-    let (ours, theirs) = (&state["gossip"], &snapshot["gossip"]);
+    let state = nginx.state();
+    let snapshot = gabiond.snapshot();
+    let ours = &state["gossip"];
+    let theirs = &snapshot["gossip"];
     for (name, value) in theirs.as_object().unwrap() {
         assert!(ours.get(name).is_some(), "{name}: {value}");
     }
@@ -148,7 +150,8 @@ fn every_worker_shows_the_state_of_gossip() {
 
 #[test]
 fn different_limits_for_one_rule_are_shown_on_both_sides() {
-    let (a, b) = (udp_port(), udp_port());
+    let a = udp_port();
+    let b = udp_port();
     let limits = "- {name: a, domain: edge, rate: 100r/w, descriptors: [{key: k}]}\n\
                   - {name: b, domain: edge, rate: 70r/w, descriptors: [{key: k}]}\n\
                   - {name: only, domain: edge, rate: 1r/s, descriptors: [{key: only}]}\n";
@@ -159,12 +162,15 @@ fn different_limits_for_one_rule_are_shown_on_both_sides() {
         list.filter(|list| list.len() == 1)
             .map(|list| list[0].clone())
     };
-    let (mut state, mut snapshot) = (Value::Null, Value::Null);
+    let mut state = Value::Null;
+    let mut snapshot = Value::Null;
     wait_for("the difference on both sides", || {
-        (state, snapshot) = (nginx.state(), gabiond.snapshot());
+        state = nginx.state();
+        snapshot = gabiond.snapshot();
         one(&state).is_some() && one(&snapshot).is_some()
     });
-    let (here, there) = (one(&state).unwrap(), one(&snapshot).unwrap());
+    let here = one(&state).unwrap();
+    let there = one(&snapshot).unwrap();
     here["rule"].assert_contains("rate=50r/w");
     there["rule"].assert_contains("rate=70r/w");
     assert_eq!(here["digest"], there["peer_digest"]);

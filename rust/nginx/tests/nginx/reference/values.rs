@@ -26,17 +26,16 @@ fn start(limits: &str, listen: &str, more: &str) -> Nginx {
 
 #[test]
 fn a_padded_request_has_the_same_counter_in_nginx_and_gabiond() {
-    let (own, other) = (udp_port(), udp_port());
+    let own = udp_port();
+    let other = udp_port();
     let gabiond = Gabiond::start(POLICY, other, own);
     let gossip = format!(
         "gabion_gossip_bind 127.0.0.1:{own}; gabion_gossip_cluster test;
          gabion_peers localhost:{other};"
     );
     let nginx = start(POLICY, "", &gossip);
-    let (path, user) = (
-        format!("/api/{}", "p".repeat(30_000)),
-        "\u{fc}".repeat(15_000),
-    );
+    let path = format!("/api/{}", "p".repeat(30_000));
+    let user = "\u{fc}".repeat(15_000);
     let forged = "192.0.2.9, ".repeat(3_000) + "192.0.2.8";
     let headers =
         format!("User: {user}\r\nX-Forwarded-For: {forged}\r\nX-Forwarded-For: 192.0.2.1\r\n");

@@ -71,7 +71,8 @@ fn without_pid(file: &str) -> String {
 
 #[test]
 fn nginx_accepts_every_configuration_in_the_guide() {
-    let (folder, blocks) = (Folder::new(), blocks());
+    let folder = Folder::new();
+    let blocks = blocks();
     assert!(blocks.len() >= 15, "{}", blocks.len());
     folder.write("policy.yaml", &blocks_of("guides/policies.md", "yaml")[0]);
     folder.write("gossip.keys", &format!("1:{}\n", "ab".repeat(32)));

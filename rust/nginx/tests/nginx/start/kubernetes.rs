@@ -70,7 +70,8 @@ fn source(nginx: &Nginx) -> Value {
 
 #[test]
 fn instances_find_each_other_by_endpoint_slices_on_the_drivers_thread() {
-    let (a, b) = (udp_port(), udp_port());
+    let a = udp_port();
+    let b = udp_port();
     let (port, ca) = api_server(&[a, b]);
     let server = (port, ca.as_str());
     let one = instance(server, a, "gabion_discovery_service_allow edge;");

@@ -224,10 +224,8 @@ fn all_effects_of_a_flag_change_together_also_for_a_share_of_users() {
     nginx.reload(&text(http, &locations));
     let mut swift = 0;
     for user in 0..60 {
-        let (slow, passed) = (
-            nginx.count("slow", "passed"),
-            nginx.count("swift", "passed"),
-        );
+        let slow = nginx.count("slow", "passed");
+        let passed = nginx.count("swift", "passed");
         match name(&nginx, user).as_deref() {
             Some("swift") => swift += 1,
             Some("slow") => {}

@@ -92,7 +92,8 @@ fn a_rejected_connection_is_listed() {
 
 #[test]
 fn a_ban_by_either_adapter_holds_in_the_other_and_after_a_restart() {
-    let (a, b) = (udp_port(), udp_port());
+    let a = udp_port();
+    let b = udp_port();
     let limits = "- {name: rule, domain: edge, rate: 1r/h, burst: 1, ban: 2d, \
                   descriptors: [{key: k}]}\n";
     let gabiond = Gabiond::start(limits, b, a);

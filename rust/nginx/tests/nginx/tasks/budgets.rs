@@ -54,7 +54,8 @@ fn a_reservation_counts_while_it_runs_and_is_settled_by_the_response() {
     let backend = Backend::new();
     let nginx = start(&backend);
     let open = |cost: u32| backend.open(nginx.port, &format!("/tokens?k=a&cost={cost}"));
-    let (first, second) = (open(400).unwrap(), open(400).unwrap());
+    let first = open(400).unwrap();
+    let second = open(400).unwrap();
     assert!(open(201).is_none());
     assert_eq!(nginx.get("/tokens?k=a&cost=200&deny=1").status, 429);
     first.finish("X-Used: 50\r\n", "");

@@ -52,9 +52,9 @@ impl Asker {
     /// Ends the waits and grants whose time is up.
     pub(in crate::ownership) fn expire(&mut self, step: &mut Step<'_>) {
         self.deny_hopeless(step);
-        let now_ns = step.times.mono_ns;
-        while let Some(&(due_ns, ticket)) = self.deadlines.first()
-            && due_ns <= now_ns
+        let now = step.times.mono;
+        while let Some(&(due, ticket)) = self.deadlines.first()
+            && due <= now
         {
             if self.extend(ticket, step) {
                 continue;
@@ -72,8 +72,8 @@ impl Asker {
             self.proceed(ticket, Some(ruling), step);
         }
         // These grants have waited in vain for the report of their response.
-        while let Some(&(due_ns, claim_id)) = self.expiries.first()
-            && due_ns <= now_ns
+        while let Some(&(due, claim_id)) = self.expiries.first()
+            && due <= now
         {
             self.expiries.pop_first();
             self.withdraw(claim_id, Ending::Unused, step);
@@ -95,15 +95,16 @@ impl Asker {
         let Some(request) = self.parked.get_mut(&ticket) else {
             return false;
         };
-        let last_ns = request.last_ns(step.times);
-        if request.is_for_slot() && !self.full.contains(&ticket) && request.deadline_ns < last_ns {
-            request.set_deadline(ticket, last_ns, &mut self.deadlines);
+        let last_deadline = request.last_deadline(step.times);
+        if request.is_for_slot() && !self.full.contains(&ticket) && request.deadline < last_deadline
+        {
+            request.set_deadline(ticket, last_deadline, &mut self.deadlines);
             request.is_extended = true;
             return true;
         }
-        let waited_ns = request.deadline_ns - request.started_ns;
+        let waited_ns = request.deadline - request.started_at;
         // A view has changed during the wait, or no more than one such wait before it.
-        let is_moving = self.changed_ns + waited_ns >= request.started_ns;
+        let is_moving = self.changed_at + waited_ns >= request.started_at;
         let is_final = request.is_extended || request.is_for_slot() || self.full.contains(&ticket);
         if is_final || !(is_moving || is_in_doubt) {
             return false;
@@ -113,8 +114,8 @@ impl Asker {
             .timeout
             .for_claims(request.rulings.len() + 1, times.round_trip_ns);
         // 1.75 times the usual wait.
-        let deadline_ns = (request.started_ns + usual_ns / 4 * 7).min(last_ns);
-        request.set_deadline(ticket, deadline_ns, &mut self.deadlines);
+        let deadline = (request.started_at + usual_ns / 4 * 7).min(last_deadline);
+        request.set_deadline(ticket, deadline, &mut self.deadlines);
         request.is_extended = true;
         true
     }

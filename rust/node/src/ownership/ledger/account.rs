@@ -37,6 +37,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gabion_admit::exact::{Claim, Counter, Hold};
 use gabion_admit::{Outcome, Reading, Verdict};
+use gabion_rule::Monotonic;
 use gabion_wire::Message;
 
 use super::debts::Debts;
@@ -100,7 +101,7 @@ pub(super) struct Account {
     /// For each member that holds slots, how far its gauge has been confirmed.
     confirmations: BTreeMap<u64, Confirmation>,
     /// When its asks are woken, if they wait for quota.
-    pub(super) alarm_ns: u64,
+    pub(super) alarm_at: Monotonic,
 }
 
 /// The [`Record::number`] up to which a member's gauge has been asked for, and confirmed.
@@ -257,8 +258,7 @@ impl Account {
     /// another tenant's low estimates would otherwise take its share. spec: que-16
     fn debt_wait_ns(&self, claim: &Claim, step: &mut Step<'_>) -> Option<u64> {
         let (tenant, debt) = self.schedules.get(&claim.limit)?.first_debt()?;
-        if !self.debts.has_rival(tenant, step.times.mono_ns) || !step.books.is_bucket(claim.counter)
-        {
+        if !self.debts.has_rival(tenant, step.times.mono) || !step.books.is_bucket(claim.counter) {
             return None;
         }
         // At most half the limit of the debt counts, since a bucket that had to fill up completely
@@ -463,7 +463,7 @@ impl Account {
                         self.send_estimates(limit, step);
                         return Next::After(wait_ns);
                     }
-                    self.end_turn(ask, &record, step.times.mono_ns);
+                    self.end_turn(ask, &record, step.times.mono);
                 }
                 // Waiting would not help, so the ask is denied below.
                 Fit::Denied if is_for_slot || claim.hits > limit => {}
@@ -500,7 +500,7 @@ impl Account {
     ///
     /// The turn pays any debt of its tenant. A reservation that had to wait makes its tenant the
     /// rival of the others, whose debts then make them wait too (see `debt_wait_ns`).
-    fn end_turn(&mut self, ask: AskId, record: &Record, now_ns: u64) {
+    fn end_turn(&mut self, ask: AskId, record: &Record, now: Monotonic) {
         let Claim { limit, hold, .. } = record.claim;
         let (Some(entry), Some(schedule)) = (record.entry, self.schedules.get_mut(&limit)) else {
             return;
@@ -511,7 +511,7 @@ impl Account {
         // An ask gets a reply before its grant only if it has to wait.
         let has_waited = !self.unanswered.contains(&(limit, record.number, ask));
         if has_waited && hold.outlasts_decision() && !hold.is_for_slot() {
-            self.debts.note_awaited_turn(entry.tenant, now_ns);
+            self.debts.note_awaited_turn(entry.tenant, now);
         }
         schedule.serve(entry);
     }
@@ -539,23 +539,23 @@ impl Account {
     /// `first`, as when a reservation costs more than it held.
     fn follow_setback(&mut self, first: &Claim, verdict: &Verdict, step: &mut Step<'_>) {
         let limit = first.limit;
-        let now_ns = step.times.mono_ns;
+        let now = step.times.mono;
         let wait_ns = least_wait_ns(first, self.granted_hits + u64::from(first.hits), step);
         let Some(schedule) = self.schedules.get_mut(&limit) else {
             return;
         };
-        let due_ns = now_ns.saturating_add(wait_ns);
-        let expected_ns = schedule.due_ns.unwrap_or(due_ns);
+        let due = now.saturating_add(wait_ns);
+        let expected = schedule.due.unwrap_or(due);
         // The setback is how much longer the charged hits make the ask wait than was expected. Open
         // grants are left out, since a grant counts twice between its charge and its end.
         let setback_ns = verdict
             .retry_after_ns
-            .saturating_sub(expected_ns.saturating_sub(now_ns));
+            .saturating_sub(expected.nanos_since(now));
         if setback_ns < SETBACK_MIN_NS {
-            schedule.due_ns = Some(expected_ns.min(due_ns));
+            schedule.due = Some(expected.min(due));
             return;
         }
-        schedule.due_ns = Some(due_ns);
+        schedule.due = Some(due);
         // `estimate` needs the asks of each tenant and member in their order.
         let mut asks = Vec::new();
         for (ask, record) in &self.asks {

@@ -19,6 +19,7 @@
 use std::collections::BTreeMap;
 
 use gabion_admit::exact::Counter;
+use gabion_rule::Monotonic;
 use gabion_rule::queue::Tenant;
 
 use crate::limits::SECOND;
@@ -34,7 +35,7 @@ const RIVAL_NS: u64 = 60 * SECOND;
 #[derive(Clone, Copy, Debug, Hash)]
 struct Turn {
     tenant: Tenant,
-    at_ns: u64,
+    at: Monotonic,
 }
 
 /// The debts under one counter, in hits.
@@ -47,8 +48,8 @@ pub(super) struct Debts {
 }
 
 impl Debts {
-    pub(super) fn note_awaited_turn(&mut self, tenant: Tenant, at_ns: u64) {
-        self.awaited = Some(Turn { tenant, at_ns });
+    pub(super) fn note_awaited_turn(&mut self, tenant: Tenant, at: Monotonic) {
+        self.awaited = Some(Turn { tenant, at });
     }
 
     /// Notes that a tenant in debt has had its turn, which pays the debt and ends the rivalry.
@@ -57,9 +58,9 @@ impl Debts {
     }
 
     /// Whether the last ask that had to wait was another tenant's, and was served within a minute.
-    pub(super) fn has_rival(&self, tenant: Tenant, now_ns: u64) -> bool {
+    pub(super) fn has_rival(&self, tenant: Tenant, now: Monotonic) -> bool {
         self.awaited
-            .is_some_and(|turn| turn.tenant != tenant && now_ns < turn.at_ns + RIVAL_NS)
+            .is_some_and(|turn| turn.tenant != tenant && now < turn.at + RIVAL_NS)
     }
 
     /// Removes and returns a tenant's debt.

@@ -16,6 +16,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use gabion_rule::Monotonic;
 use gabion_rule::queue::Tenant;
 
 use super::AskId;
@@ -62,7 +63,7 @@ pub(super) struct Schedule {
     tenants: Rotation<Tenant>,
     /// When the first ask was expected to have its quota. The account compares with this to notice
     /// a setback, and then sends new estimates. A grant clears it.
-    pub(super) due_ns: Option<u64>,
+    pub(super) due: Option<Monotonic>,
 }
 
 impl Schedule {
@@ -91,7 +92,8 @@ impl Schedule {
 
     /// Adds an ask at the end of its lane, or at the front if its tag says that its request is
     /// older than the others.
-    pub(super) fn add(&mut self, (member, id): AskId, tag: Tag, cost: u32) -> Entry {
+    pub(super) fn add(&mut self, ask: AskId, tag: Tag, cost: u32) -> Entry {
+        let (member, id) = ask;
         let backlog = self.backlogs.entry(tag.tenant).or_default();
         let lane = backlog.lanes.entry(member).or_default();
         let mut positions = lane.asks.keys();
@@ -114,7 +116,7 @@ impl Schedule {
 
     /// Ends the turn of an ask's tenant and member. Call [`Schedule::remove`] next.
     pub(super) fn serve(&mut self, entry: Entry) {
-        self.due_ns = None;
+        self.due = None;
         self.tenants.serve(entry.tenant);
         if let Some(backlog) = self.backlogs.get_mut(&entry.tenant) {
             backlog.members.serve(entry.member);

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use gabion_rule::Monotonic;
 use gabion_rule::queue::Tenant;
 
 use super::marks::MarkId;
@@ -14,18 +15,18 @@ use super::marks::MarkId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Position {
     pub(super) tenant: Tenant,
-    pub(super) arrived_ns: u64,
+    pub(super) arrived_at: Monotonic,
     pub(super) ticket: u64,
 }
 
 impl Position {
     pub(super) fn arrival(&self) -> Arrival {
-        (self.arrived_ns, self.ticket)
+        (self.arrived_at, self.ticket)
     }
 }
 
 /// A time and a ticket, which order the waiters of all tenants.
-type Arrival = (u64, u64);
+type Arrival = (Monotonic, u64);
 
 /// What a waiter must do so that exactly the front of its lane asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,9 +118,9 @@ pub(super) struct Line {
     /// That is so for slots, and for quota after a pause.
     pub(super) asks_with_front: bool,
     /// The line sends no asks until this time, because no grant could be had or used before.
-    pub(super) paused_until_ns: u64,
+    pub(super) paused_until: Monotonic,
     /// The owner's latest estimate of the earliest time at which a waiter will be served.
-    pub(super) expected_ns: Option<u64>,
+    pub(super) expected_at: Option<Monotonic>,
 }
 
 impl Line {
@@ -258,7 +259,7 @@ mod tests {
     fn position(tenant: u64, arrived_ns: u64) -> Position {
         Position {
             tenant: Tenant::from_bits(tenant),
-            arrived_ns,
+            arrived_at: Monotonic::from_nanos(arrived_ns),
             ticket: arrived_ns,
         }
     }

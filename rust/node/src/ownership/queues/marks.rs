@@ -83,7 +83,8 @@ impl Marks {
         self.holders.keys().copied().collect()
     }
 
-    fn note(&mut self, (id, is_shared): MarkId, is_set: bool) {
+    fn note(&mut self, mark: MarkId, is_set: bool) {
+        let (id, is_shared) = mark;
         self.changes.push(Mark {
             id,
             is_set,

@@ -11,6 +11,7 @@
 use std::collections::BTreeSet;
 
 use gabion_admit::exact::Ruling;
+use gabion_rule::Monotonic;
 
 use super::marks::MarkId;
 use super::{Queuer, Queues};
@@ -30,7 +31,7 @@ pub(super) struct Recall {
     /// rules selected before that, so another recall must follow.
     is_outdated: bool,
     /// When the lines ask again.
-    pub(super) until_ns: u64,
+    pub(super) until: Monotonic,
 }
 
 impl Queuer<'_, '_> {
@@ -50,7 +51,7 @@ impl Queuer<'_, '_> {
         let recall = self.queues.recall.get_or_insert_default();
         recall.absent.extend(self.queues.waiters.keys());
         recall.marks.extend(self.queues.marks.hold_all());
-        recall.until_ns = times.mono_ns + times.timeout.max_ns;
+        recall.until = times.mono + times.timeout.max_ns;
         for (_, ticket) in all {
             if let Some(waiter) = self.take(ticket) {
                 self.dismiss(waiter, Ruling::Unasked);
@@ -60,12 +61,8 @@ impl Queuer<'_, '_> {
 
     /// Ends the recall once its time is up. If the rules changed again meanwhile, another recall
     /// starts before the marks are released, so that no key is left without its mark in between.
-    pub(super) fn end_recall_if_due(&mut self, now_ns: u64) {
-        let Some(recall) = self
-            .queues
-            .recall
-            .take_if(|recall| recall.until_ns <= now_ns)
-        else {
+    pub(super) fn end_recall_if_due(&mut self, now: Monotonic) {
+        let Some(recall) = self.queues.recall.take_if(|recall| recall.until <= now) else {
             return;
         };
         if recall.is_outdated {
@@ -80,12 +77,12 @@ impl Queuer<'_, '_> {
 impl Queues {
     /// Notes that the adapter has ended a request's old ticket, because the request is coming back
     /// or has gone. After the last one, the recall ends early.
-    pub(super) fn note_return(&mut self, ticket: u64, now_ns: u64) {
+    pub(super) fn note_return(&mut self, ticket: u64, now: Monotonic) {
         let Some(recall) = &mut self.recall else {
             return;
         };
         if recall.absent.remove(&ticket) && recall.absent.is_empty() {
-            recall.until_ns = now_ns + LAG_NS;
+            recall.until = now + LAG_NS;
         }
     }
 }

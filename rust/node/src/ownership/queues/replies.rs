@@ -29,7 +29,7 @@ impl Queuer<'_, '_> {
             return;
         };
         // The owner is alive, so the timer that would decide the ask locally (a lapse) stops.
-        waiter.turn_ns = NEVER;
+        waiter.turn_at = NEVER;
         let claim = waiter.need().claim;
         let is_for_quota = !claim.hold.is_for_slot();
         match reply {
@@ -75,15 +75,15 @@ impl Queuer<'_, '_> {
         let Some(waiter) = self.queues.waiters.get(&ticket) else {
             return;
         };
-        let served_ns = self.step.times.mono_ns.saturating_add(wait_ns);
+        let served_at = self.step.times.mono.saturating_add(wait_ns);
         if let Some(line) = self.queues.lines.get_mut(&waiter.line()) {
-            line.expected_ns = Some(served_ns);
+            line.expected_at = Some(served_at);
         }
         // A turn beyond the queue's timeout counts as a full queue, and a turn beyond only the
         // caller's deadline as a timeout.
-        let exit = if served_ns > waiter.timeout_at_ns() {
+        let exit = if served_at > waiter.timeout_at() {
             Exit::Full
-        } else if served_ns > waiter.until_ns {
+        } else if served_at > waiter.deadline {
             Exit::TimedOut
         } else {
             return self.contend(ticket);
@@ -110,9 +110,9 @@ impl Queuer<'_, '_> {
         if denial.retry_after_ns > times.timeout.min_ns {
             return self.ask_later(ticket, denial.retry_after_ns);
         }
-        // The waiter's timer gives it the turn at `turn_ns`.
+        // The waiter's timer gives it the turn at `turn_at`.
         waiter.early_grant = Some(reading);
-        waiter.turn_ns = times.mono_ns + denial.retry_after_ns;
+        waiter.turn_at = times.mono + denial.retry_after_ns;
         self.queues.rearm(ticket);
     }
 
@@ -130,12 +130,12 @@ impl Queuer<'_, '_> {
 
     /// Has a line ask nothing for a while, and then only with its fronts.
     pub(super) fn pause(&mut self, id: LineId, for_ns: u64) {
-        let until_ns = self.step.times.mono_ns + for_ns;
+        let until = self.step.times.mono + for_ns;
         if let Some(line) = self.queues.lines.get_mut(&id) {
             line.asks_with_front = true;
-            line.paused_until_ns = until_ns;
+            line.paused_until = until;
         }
-        self.queues.pauses.insert((until_ns, id));
+        self.queues.pauses.insert((until, id));
         self.queues.unbalance(id);
     }
 
@@ -148,7 +148,7 @@ impl Queuer<'_, '_> {
             if let Some(waiter) = self.queues.waiters.get_mut(&ticket)
                 && !self.asker.is_full((ticket, waiter.current))
             {
-                waiter.turn_ns = waiter.turn_ns.min(times.mono_ns + times.timeout.max_ns);
+                waiter.turn_at = waiter.turn_at.min(times.mono + times.timeout.max_ns);
                 self.queues.rearm(ticket);
             }
         }

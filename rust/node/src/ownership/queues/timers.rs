@@ -2,6 +2,7 @@
 
 use gabion_admit::exact::{Ending, Lapse};
 use gabion_admit::queue::Exit;
+use gabion_rule::Monotonic;
 
 use super::waiter::{NEVER, Turn};
 use super::{Queuer, Queues};
@@ -16,31 +17,31 @@ impl Queues {
         let line = self.lines.get(&waiter.line());
         // Until the key is known to be full, the request waits for the owner's answer and not for
         // its turn, so the queue's timeout does not apply.
-        let timeout_ns = if line.is_some_and(|line| line.is_contended) {
-            waiter.timeout_at_ns().min(self.closing_ns.unwrap_or(NEVER))
+        let timeout_at = if line.is_some_and(|line| line.is_contended) {
+            waiter.timeout_at().min(self.closing_at.unwrap_or(NEVER))
         } else {
             NEVER
         };
-        // `until_ns` is the caller's deadline, which always applies.
-        let deadline_ns = timeout_ns.min(waiter.until_ns);
-        self.timers.remove(&(waiter.due_ns, ticket));
-        waiter.due_ns = deadline_ns.min(waiter.turn_ns).min(waiter.grace_ns);
-        self.timers.insert((waiter.due_ns, ticket));
+        // The caller's deadline always applies.
+        let deadline = timeout_at.min(waiter.deadline);
+        self.timers.remove(&(waiter.due, ticket));
+        waiter.due = deadline.min(waiter.turn_at).min(waiter.grace_until);
+        self.timers.insert((waiter.due, ticket));
     }
 
     /// Makes every wait in a contended line end by this time, because the member is stopping.
-    pub(in crate::ownership) fn close(&mut self, mono_ns: u64) {
-        self.closing_ns = Some(mono_ns);
+    pub(in crate::ownership) fn close(&mut self, deadline: Monotonic) {
+        self.closing_at = Some(deadline);
         for ticket in Vec::from_iter(self.waiters.keys().copied()) {
             self.rearm(ticket);
         }
     }
 
-    pub(in crate::ownership) fn deadline_ns(&self) -> Option<u64> {
+    pub(in crate::ownership) fn deadline(&self) -> Option<Monotonic> {
         let deadlines = [
-            self.timers.first().map(|(due_ns, _)| *due_ns),
-            self.pauses.first().map(|(due_ns, _)| *due_ns),
-            self.recall.as_ref().map(|recall| recall.until_ns),
+            self.timers.first().map(|(due, _)| *due),
+            self.pauses.first().map(|(due, _)| *due),
+            self.recall.as_ref().map(|recall| recall.until),
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -49,32 +50,32 @@ impl Queues {
 impl Queuer<'_, '_> {
     /// Handles the timers that are due.
     pub(in crate::ownership) fn expire(&mut self) {
-        let now_ns = self.step.times.mono_ns;
-        self.end_recall_if_due(now_ns);
-        while let Some(&(due_ns, id)) = self.queues.pauses.first()
-            && due_ns <= now_ns
+        let now = self.step.times.mono;
+        self.end_recall_if_due(now);
+        while let Some(&(due, id)) = self.queues.pauses.first()
+            && due <= now
         {
             self.queues.pauses.pop_first();
             // The pause is over, so the line is queued to send its asks again.
             self.queues.unbalance(id);
         }
-        while let Some(&(due_ns, ticket)) = self.queues.timers.first()
-            && due_ns <= now_ns
+        while let Some(&(due, ticket)) = self.queues.timers.first()
+            && due <= now
         {
-            self.on_timer(ticket, now_ns);
+            self.on_timer(ticket, now);
         }
     }
 
     /// Handles one waiter's timer. Every branch rearms the timer or removes the waiter from its
     /// line, so the loop in `expire` ends.
-    fn on_timer(&mut self, ticket: u64, now_ns: u64) {
+    fn on_timer(&mut self, ticket: u64, now: Monotonic) {
         let waiter = &self.queues.waiters[&ticket];
         let is_contended = self.queues.lines[&waiter.line()].is_contended;
-        if waiter.grace_ns <= now_ns {
+        if waiter.grace_until <= now {
             self.end_grace(ticket, is_contended);
         } else if let Some(reading) = waiter.early_grant {
             self.give_turn(ticket, Turn::Granted(reading));
-        } else if waiter.turn_ns <= now_ns || !is_contended {
+        } else if waiter.turn_at <= now || !is_contended {
             // The owner has not answered, by the lapse timer or by the caller's deadline. Only a
             // key that is known to be full may deny a request, so the claim lapses.
             let ask = self
@@ -90,23 +91,23 @@ impl Queuer<'_, '_> {
     /// The end of the grace period for a request that arrives beyond its queue's size. A slot may
     /// have been freed just before it came, so it gets the time that any request has to learn of
     /// that.
-    pub(super) fn end_of_grace_ns(&self) -> u64 {
+    pub(super) fn end_of_grace(&self) -> Monotonic {
         let times = self.step.times;
-        times.mono_ns + times.timeout.for_claims(1, times.round_trip_ns).max(1)
+        times.mono + times.timeout.for_claims(1, times.round_trip_ns).max(1)
     }
 
     /// Makes a request that came beyond its queue's size fit, or denies it.
     fn end_grace(&mut self, ticket: u64, is_contended: bool) {
         // Until the owner has reported the key as full, the grace period is renewed.
-        let next_ns = if is_contended {
+        let grace_until = if is_contended {
             NEVER
         } else {
-            self.end_of_grace_ns()
+            self.end_of_grace()
         };
         let Some(waiter) = self.queues.waiters.get_mut(&ticket) else {
             return;
         };
-        waiter.grace_ns = next_ns;
+        waiter.grace_until = grace_until;
         let mut displaced = None;
         if is_contended && let Some(line) = self.queues.lines.get_mut(&waiter.line()) {
             // The waiter counts towards the size from now on. If the line is then too long, it or a

@@ -7,13 +7,14 @@
 use gabion_admit::Reading;
 use gabion_admit::exact::{Claim, Counter, Hold, Lapse, Ruling};
 use gabion_admit::queue::{Exit, Place, Queueing, mark_id};
+use gabion_rule::Monotonic;
 use gabion_rule::queue::Tenant;
 
 use super::line::Position;
 use super::marks::MarkId;
 use crate::limits::SECOND;
 
-pub(super) const NEVER: u64 = u64::MAX;
+pub(super) const NEVER: Monotonic = Monotonic::MAX;
 
 /// A counter and a limit. Tiers that share a counter have a line each, so none blocks another.
 pub(super) type LineId = (Counter, u32);
@@ -84,7 +85,7 @@ pub(super) struct Waiter {
     pub(super) needs: Box<[Need]>,
     /// The index of the need whose line it is in.
     pub(super) current: usize,
-    arrived_ns: u64,
+    arrived_at: Monotonic,
     /// Whether the request has waited before, and is being queued again with its first arrival
     /// time.
     pub(super) is_returning: bool,
@@ -92,20 +93,25 @@ pub(super) struct Waiter {
     /// had no room for it.
     pub(super) has_lacked_quota: bool,
     /// When its caller needs a ruling.
-    pub(super) until_ns: u64,
+    pub(super) deadline: Monotonic,
     /// When it takes its turn without a further reply. It then lapses, or uses a grant that came
     /// before this member's own counter had room.
-    pub(super) turn_ns: u64,
+    pub(super) turn_at: Monotonic,
     /// The counter's state according to the owner, if the waiter has such an early grant.
     pub(super) early_grant: Option<Reading>,
     /// If the waiter arrived at a full queue, when it must fit, displace another or be denied.
-    pub(super) grace_ns: u64,
+    pub(super) grace_until: Monotonic,
     /// The earliest of its times, under which it is listed in the timers.
-    pub(super) due_ns: u64,
+    pub(super) due: Monotonic,
 }
 
 impl Waiter {
-    pub(super) fn new(ticket: u64, claims: &[Claim], queueing: &Queueing, until_ns: u64) -> Waiter {
+    pub(super) fn new(
+        ticket: u64,
+        claims: &[Claim],
+        queueing: &Queueing,
+        deadline: Monotonic,
+    ) -> Waiter {
         let needs = claims
             .iter()
             .zip(&queueing.places)
@@ -120,14 +126,14 @@ impl Waiter {
             ticket,
             needs: needs.collect(),
             current: 0,
-            arrived_ns: queueing.arrived_ns,
+            arrived_at: queueing.arrived_at,
             is_returning: queueing.is_returning,
             has_lacked_quota: queueing.has_lacked_quota,
-            until_ns,
-            turn_ns: NEVER,
+            deadline,
+            turn_at: NEVER,
             early_grant: None,
-            grace_ns: NEVER,
-            due_ns: NEVER,
+            grace_until: NEVER,
+            due: NEVER,
         }
     }
 
@@ -157,7 +163,7 @@ impl Waiter {
     pub(super) fn position(&self) -> Position {
         Position {
             tenant: self.need().place.map_or(Tenant::NONE, |place| place.tenant),
-            arrived_ns: self.arrived_ns,
+            arrived_at: self.arrived_at,
             ticket: self.ticket,
         }
     }
@@ -169,9 +175,9 @@ impl Waiter {
 
     /// When its wait in its current queue times out. The timeout counts from the request's first
     /// arrival, and so includes its waits in earlier queues.
-    pub(super) fn timeout_at_ns(&self) -> u64 {
+    pub(super) fn timeout_at(&self) -> Monotonic {
         let timeout_ns = self.need().place.map_or(0, |place| place.queue.timeout_ns);
-        self.arrived_ns + timeout_ns
+        self.arrived_at + timeout_ns
     }
 
     /// Whether it keeps its turn in another queue while it waits in its line. `is_first` if it is

@@ -54,7 +54,8 @@ impl Names {
 }
 
 /// The id of a departure's register, as release 0.4 computes it.
-fn id_of(lookup: &Tracked, hasher: &KeyHasher, (key, value): Text<'_>, tag: Option<u8>) -> Key {
+fn id_of(lookup: &Tracked, hasher: &KeyHasher, text: Text<'_>, tag: Option<u8>) -> Key {
+    let (key, value) = text;
     let parts: [(&[u8], &[u8]); 4] = [
         (b"lookup", lookup.name.as_bytes()),
         (b"key", key),

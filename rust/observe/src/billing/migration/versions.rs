@@ -54,8 +54,9 @@ impl<'a> Versions<'a> {
     }
 
     /// Merges a pair into a register, which is kept for as long as an export can need it.
-    fn raise(&mut self, id: Key, pair: (u64, u64)) {
-        self.pairs.raise(self.lookup.kept_s, VERSIONS, id, pair);
+    fn raise(&mut self, id: Key, first: u64, second: u64) {
+        self.pairs
+            .raise(self.lookup.kept_s, VERSIONS, id, first, second);
     }
 
     /// When the version of this register was last in use, if it is marked as unseen.
@@ -91,11 +92,11 @@ impl<'a> Versions<'a> {
             && version != self.digest
             && !self.lookup.has_replaced(version)
         {
-            self.raise(self.id_of(version), (self.pairs.now_s, UNSEEN));
+            self.raise(self.id_of(version), self.pairs.now_s, UNSEEN);
         }
         for id in self.own_ids() {
             if let Some(used_s) = self.unseen_s(id) {
-                self.raise(id, (used_s, COMPARED));
+                self.raise(id, used_s, COMPARED);
             }
         }
     }
@@ -111,7 +112,7 @@ impl<'a> Versions<'a> {
         // Another version needs a higher number to win the merge.
         let number = number.saturating_add((version != self.digest).into());
         for id in ids {
-            self.raise(id, (number, self.digest));
+            self.raise(id, number, self.digest);
         }
     }
 }

@@ -9,7 +9,7 @@ const NOW_S: u64 = 2_000_000_040;
 fn store() -> Names {
     let names = Names::default();
     names.allocate(RawMem::private).unwrap();
-    names.set_clock(NOW_S * 1_000_000_000);
+    names.set_clock(ClusterTime::from_nanos(NOW_S * 1_000_000_000));
     names
 }
 
@@ -81,7 +81,7 @@ fn new_customers_take_the_memory_of_those_who_have_expired() {
     let mut used = Vec::new();
     for generation in 0..12 {
         let now_s = NOW_S + generation * 10_000;
-        names.set_clock(now_s * 1_000_000_000);
+        names.set_clock(ClusterTime::from_nanos(now_s * 1_000_000_000));
         for n in 0..5_000 {
             write(&names, &format!("{generation:02}-{n:04}"), stamp(now_s));
         }

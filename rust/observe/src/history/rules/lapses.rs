@@ -5,13 +5,13 @@ use std::ops::{Range, RangeInclusive};
 use gabion_rule::flag_name;
 use gabion_table::Mem as _;
 
-use super::{RuleNotes, SLOT_WORDS};
+use super::{ROW_WORDS, RuleNotes};
 
 /// The word with the age of a miss plus 1, or 0 once the gossip thread has taken the miss.
 const HAS_MISSED: usize = 1;
 /// The words with the spans. Each has the first second in its upper half, and the last in its
 /// lower.
-const SPANS: Range<usize> = 2..SLOT_WORDS;
+const SPANS: Range<usize> = 2..ROW_WORDS;
 
 /// The cause of a *lapse*: a span of time whose hits may be missing, as an export must say.
 #[derive(Clone, Copy)]
@@ -26,7 +26,7 @@ pub enum Lapse<'a> {
 }
 
 impl Lapse<'_> {
-    /// The id of the cause's slot. `flag_name` serves here only to hash a text.
+    /// The id of the cause's row. `flag_name` serves here only to hash a text.
     pub(crate) fn id(self) -> u64 {
         match self {
             Lapse::WithoutList(lookup) => flag_name(&format!("missed by {lookup}")),

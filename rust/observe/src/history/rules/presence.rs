@@ -6,7 +6,7 @@ use gabion_pipeline::stats::{LEFT_OUT, RuleCounts};
 use super::RuleNotes;
 use crate::history::History;
 
-/// Mixed into the id, which tells these slots from the other slots of the same rule.
+/// Mixed into the id, which tells these rows from the other rows of the same rule.
 const TAG: u64 = u64::from_be_bytes(*b"presence");
 const WITH_KEY: usize = 1;
 const WITHOUT_KEY: usize = 2;

@@ -212,8 +212,10 @@ proptest! {
             // Two descriptors share a counter exactly when they reach the same node with the same
             // counted values.
             for (a, b) in entries.iter().zip(entries.iter().skip(1)) {
-                let (mut of_a, mut of_b) = (Vec::new(), Vec::new());
-                let (at, bt) = (walk(&tree, a, &mut of_a), walk(&tree, b, &mut of_b));
+                let mut of_a = Vec::new();
+                let mut of_b = Vec::new();
+                let at = walk(&tree, a, &mut of_a);
+                let bt = walk(&tree, b, &mut of_b);
                 let both = at.zip(bt).filter(|(a, b)| a.limit.is_some() && b.limit.is_some());
                 if let Some((at, bt)) = both {
                     let same = std::ptr::eq(at, bt) && of_a == of_b;

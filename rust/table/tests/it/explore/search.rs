@@ -253,7 +253,8 @@ impl<'s, 'a> Run<'s, 'a> {
             }
             let worker = level.next;
             level.next += 1;
-            let (mut last, mut preemptions) = (level.last, level.preemptions);
+            let mut last = level.last;
+            let mut preemptions = level.preemptions;
             if !level.lone && worker != last {
                 preemptions += u32::from(self.wants(last).is_some());
                 last = worker;

@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::rc::Rc;
 
 use gabion_admit::Outcome;
-use gabion_rule::{Key, Mode, RuleIdx};
+use gabion_rule::{ClusterTime, Key, Mode, RuleIdx};
 use gabion_table::{Charge, Fault, Geometry, Mem, RowState, RowView, SubSpec, Table};
 
 use super::mem::{ExploreMem, on_memory, plant, writes};
@@ -149,13 +149,13 @@ impl World {
     }
 
     /// Charges one hit of rule 0 before the workers start.
-    pub fn after_hit(self, key: Key, now_ns: u64) -> World {
-        self.before(|table| assert_eq!(charge_one(table, 0, key, 1, now_ns), ADMITTED))
+    pub fn after_hit(self, key: Key, now: ClusterTime) -> World {
+        self.before(|table| assert_eq!(charge_one(table, 0, key, 1, now), ADMITTED))
     }
 
     /// Adds `count` workers that each charge one hit of rule 0.
-    pub fn hitters(self, count: usize, key: Key, now_ns: u64) -> World {
-        let program = hit(Program::new(&format!("{key:?}")), &self, 0, key, now_ns);
+    pub fn hitters(self, count: usize, key: Key, now: ClusterTime) -> World {
+        let program = hit(Program::new(&format!("{key:?}")), &self, 0, key, now);
         self.workers(count, program)
     }
 
@@ -166,9 +166,11 @@ impl World {
 
     /// Searches with `check` as the property.
     pub fn search(self, check: impl Fn(&TestTable, &View<'_>) -> Result<(), String>) -> Found {
-        let (name, table) = (self.name, &*self.table);
+        let name = self.name;
+        let table = &*self.table;
         let mut search = Search::new(0, self.programs, self.workers, |view| check(table, view));
-        (search.memory, search.limits) = (self.memory, self.limits);
+        search.memory = self.memory;
+        search.limits = self.limits;
         search.word_name = Box::new(|word| table.describe(word as usize));
         let result = search.run();
         Found { name, result }
@@ -223,9 +225,9 @@ pub fn with_fault<T>(fault: Fault, f: impl FnOnce() -> T) -> T {
 }
 
 /// Charges one rule. [`DENIED`], [`ADMITTED`] or [`FAILED_OPEN`].
-pub fn charge_one(table: &TestTable, rule: RuleIdx, key: Key, hits: u32, now_ns: u64) -> u64 {
+pub fn charge_one(table: &TestTable, rule: RuleIdx, key: Key, hits: u32, now: ClusterTime) -> u64 {
     let mut charges = [Charge::new(rule, key, hits, Mode::Enforce, 0)];
-    let outcome = table.decide(&mut charges, now_ns).outcome;
+    let outcome = table.decide(&mut charges, now).outcome;
     match (outcome, charges[0].fail_open) {
         (Outcome::Denied, _) => DENIED,
         (Outcome::Allowed, None) => ADMITTED,
@@ -234,10 +236,10 @@ pub fn charge_one(table: &TestTable, rule: RuleIdx, key: Key, hits: u32, now_ns:
 }
 
 /// Charges one hit; outcome: code, hits.
-pub fn hit(program: Program, world: &World, rule: RuleIdx, key: Key, now_ns: u64) -> Program {
+pub fn hit(program: Program, world: &World, rule: RuleIdx, key: Key, now: ClusterTime) -> Program {
     let table = world.handle();
     program.then("decide", move || {
-        vec![charge_one(&table, rule, key, 1, now_ns)]
+        vec![charge_one(&table, rule, key, 1, now)]
     })
 }
 
@@ -266,9 +268,9 @@ pub fn one_row_per_key(table: &TestTable) -> Result<(), String> {
 }
 
 /// Hits `key` until it is denied (or fails open); how many were admitted.
-pub fn use_up(table: &TestTable, rule: RuleIdx, key: Key, now_ns: u64) -> Result<u64, String> {
+pub fn use_up(table: &TestTable, rule: RuleIdx, key: Key, now: ClusterTime) -> Result<u64, String> {
     for n in 0..1_000 {
-        match charge_one(table, rule, key, 1, now_ns) {
+        match charge_one(table, rule, key, 1, now) {
             ADMITTED => {}
             DENIED => return Ok(n),
             _ => return Err(format!("failed open after {n} hits")),

@@ -8,7 +8,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 
 use gabion_admit::Outcome;
-use gabion_rule::{CounterIdentity, KeyHasher, Mode};
+use gabion_rule::{ClusterTime, CounterIdentity, KeyHasher, Mode};
 use gabion_table::{Charge, Mem, Table};
 
 use crate::BenchError;
@@ -222,10 +222,10 @@ pub fn measure_rejection() -> Result<Vec<Figure>, BenchError> {
         statistics: AtomicU64::new(0),
     };
     let table = Table::format(mem, &[rule]).map_err(BenchError::start("table"))?;
-    let now_ns = 500_000 * 3_600 * SECOND_NS;
+    let now = ClusterTime::from_nanos(500_000 * 3_600 * SECOND_NS);
     let decide = |n: u64| {
         let mut charges = [Charge::new(0, rig::key(1), 1, Mode::Enforce, 0)];
-        table.decide(&mut charges, now_ns + n).outcome
+        table.decide(&mut charges, now + n).outcome
     };
     // The limit, and the rejection that may mark the row for this epoch.
     let admitted = (0..6).filter(|n| decide(*n) == Outcome::Allowed).count();

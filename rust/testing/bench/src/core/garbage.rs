@@ -5,6 +5,7 @@
 use std::net::SocketAddr;
 
 use gabion_node::{Config, Input, Node, Now, Tunables};
+use gabion_rule::{ClusterTime, Monotonic};
 use gabion_wire::{
     Auth, FLAG_INTRODUCTION, FrameWriter, Header, Hello, KeyRing, MAX_FRAME_BYTES, Receiver, Scope,
 };
@@ -90,8 +91,8 @@ fn datagram(kind: &str) -> Result<Vec<u8>, BenchError> {
 pub fn work(kind: &str, n: u64) -> Result<u64, BenchError> {
     let bytes = datagram(kind)?;
     let now = |mono_ns| Now {
-        mono_ns,
-        cluster_ns: 1_796_000_000_000_000_000 + mono_ns,
+        mono: Monotonic::from_nanos(mono_ns),
+        cluster: ClusterTime::from_nanos(1_796_000_000_000_000_000 + mono_ns),
     };
     let config = Config {
         node: 1,
@@ -105,7 +106,7 @@ pub fn work(kind: &str, n: u64) -> Result<u64, BenchError> {
             ..Tunables::default()
         },
     };
-    let mut node = Node::new(config, 0);
+    let mut node = Node::new(config, Monotonic::ZERO);
     let from = SocketAddr::from(([10, 0, 0, 7], 7_946));
     // Within the budget each datagram follows a pause; beyond it they arrive at once.
     let apart_ns = if kind.ends_with("-first") {

@@ -10,7 +10,7 @@ use std::time::Instant;
 use gabion_admit::Outcome;
 use gabion_node::{Config, Input, Node, Now};
 use gabion_pump::Pump;
-use gabion_rule::{Key, Mode};
+use gabion_rule::{ClusterTime, Key, Mode, Monotonic};
 use gabion_sim::rng::Rng;
 use gabion_table::{Charge, Mem, RawMem, Table};
 use gabion_wire::{MAX_FRAME_BYTES, Scope};
@@ -99,7 +99,7 @@ impl World {
             |i: u16| FakePeer::new(SocketAddr::from(([127, 0, 0, 1], i)), CLUSTER, u64::from(i));
         let mut world = World {
             table,
-            node: Node::new(config, 0),
+            node: Node::new(config, Monotonic::ZERO),
             pump,
             peers: [peer(2), peer(3)],
             scope: Scope {
@@ -126,8 +126,8 @@ impl World {
 
     fn now(&self) -> Now {
         Now {
-            mono_ns: self.ns,
-            cluster_ns: START_NS + self.ns,
+            mono: Monotonic::from_nanos(self.ns),
+            cluster: ClusterTime::from_nanos(START_NS + self.ns),
         }
     }
 
@@ -164,7 +164,7 @@ impl World {
 
     fn decide(&self, key: Key) -> Outcome {
         let mut charges = [Charge::new(0, key, 1, Mode::Enforce, 0)];
-        self.table.decide(&mut charges, START_NS + self.ns).outcome
+        self.table.decide(&mut charges, self.now().cluster).outcome
     }
 
     fn fill(&mut self, keys: u64) -> Result<(), BenchError> {
@@ -199,11 +199,11 @@ impl World {
     /// Every key has its own hit and those of both members, except those that the table evicted.
     fn check(&mut self, keys: u64) -> Result<(), BenchError> {
         let want = u64::from(1 + REMOTE[0] + REMOTE[1]);
-        let now_ns = self.now().cluster_ns;
+        let now = self.now().cluster;
         let mut wrong = 0u64;
         for _ in 0..CHECKED {
             let key = rig::key(self.random.below(keys));
-            wrong += u64::from(self.table.read(0, key, now_ns).used != want);
+            wrong += u64::from(self.table.read(0, key, now).used != want);
         }
         if wrong * 100 > CHECKED {
             let stats = self.table.stats();
@@ -354,8 +354,8 @@ mod tests {
     fn a_small_world_shows_every_key_with_all_its_counts() {
         let mut world = World::new(5_000).unwrap();
         world.fill(5_000).unwrap();
-        let now_ns = world.now().cluster_ns;
-        let used = |n: u64| world.table.read(0, rig::key(n), now_ns).used;
+        let now = world.now().cluster;
+        let used = |n: u64| world.table.read(0, rig::key(n), now).used;
         assert!((0..5_000).all(|n| used(n) == 6));
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use gabion_admit::Outcome;
-use gabion_driver::{DriverHandle, monotonic_ns, spawn};
+use gabion_driver::{DriverHandle, monotonic_now, spawn};
 use gabion_rule::{Key, Mode};
 use gabion_sim::rng::Rng;
 use gabion_table::{Charge, RawMem, Table};
@@ -69,11 +69,7 @@ impl Mesh {
     fn hit(&self, member: usize, rule: u16, key: Key) -> Result<(), BenchError> {
         let m = &self.members[member];
         let mut charges = [Charge::new(rule, key, 1, Mode::Enforce, 0)];
-        match m
-            .table
-            .decide(&mut charges, m.driver.clock().now_ns())
-            .outcome
-        {
+        match m.table.decide(&mut charges, m.driver.clock().now()).outcome {
             Outcome::Allowed => Ok(()),
             Outcome::Denied => Err(BenchError::Void("a hit was denied".to_owned())),
         }
@@ -87,7 +83,7 @@ impl Mesh {
         while !missing.is_empty() {
             missing.retain(|i| {
                 let m = &self.members[*i];
-                m.table.read(rule, key, m.driver.clock().now_ns()).used < used
+                m.table.read(rule, key, m.driver.clock().now()).used < used
             });
             if from.elapsed() > ARRIVAL_PATIENCE {
                 return Err(BenchError::Void(format!(
@@ -174,9 +170,9 @@ fn cold(mesh: &Mesh) -> Result<Vec<Figure>, BenchError> {
 /// Bytes per second and direction of a link while nothing happens.
 fn idle(mesh: &Mesh) -> Figure {
     std::thread::sleep(Duration::from_secs(2)); // acks and heartbeats of the hits before
-    let (bytes, from_ns) = (mesh.sent_bytes(), monotonic_ns());
+    let (bytes, from) = (mesh.sent_bytes(), monotonic_now());
     std::thread::sleep(IDLE_WATCH);
-    let (bytes, took_ns) = (mesh.sent_bytes() - bytes, monotonic_ns() - from_ns);
+    let (bytes, took_ns) = (mesh.sent_bytes() - bytes, monotonic_now() - from);
     let links = (MESH_MEMBERS * (MESH_MEMBERS - 1)) as f64;
     let per_s = bytes as f64 / links / (took_ns as f64 / SECOND_NS as f64);
     let bar = Bar::AtMost(IDLE_BYTES_PER_S_MAX);

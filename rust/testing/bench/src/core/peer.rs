@@ -65,7 +65,7 @@ impl FakePeer {
         let mut buf = [0u8; MAX_FRAME_BYTES];
         let header = Header {
             flags,
-            sent_at_us: now.cluster_ns / 1_000,
+            sent_at_us: now.cluster.as_nanos() / 1_000,
             ..self.header
         };
         let mut writer = FrameWriter::new(&mut buf, &header, None)?;

@@ -59,7 +59,7 @@ fn hit(world: &World, n: u32, hitters: usize) -> Result<(), BenchError> {
         let member = world.member((n as usize + k) % world.members());
         let now = member.now(world.now_ns());
         let mut charges = [Charge::new(0, key(0, n), 1, Mode::Enforce, 0)];
-        member.table.decide(&mut charges, now.cluster_ns);
+        member.table.decide(&mut charges, now.cluster);
         if charges[0].fail_open.is_some() {
             return Err(BenchError::Void(format!("key {n} found no row")));
         }

@@ -60,13 +60,12 @@ impl Member {
 
     fn hit(&self, rule: RuleIdx, key: u64) {
         let mut charges = [Charge::new(rule, rig::key(key), 1, Mode::Enforce, 0)];
-        self.table
-            .decide(&mut charges, self.driver.clock().now_ns());
+        self.table.decide(&mut charges, self.driver.clock().now());
     }
 
     fn used(&self, rule: RuleIdx, key: u64) -> u64 {
         self.table
-            .read(rule, rig::key(key), self.driver.clock().now_ns())
+            .read(rule, rig::key(key), self.driver.clock().now())
             .used
     }
 

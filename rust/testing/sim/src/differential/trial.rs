@@ -141,7 +141,8 @@ impl Trial {
         let serving = self.world.members.iter().filter(|m| self.serving[m.index]);
         let errors = serving.map(|m| {
             m.clock
-                .cluster_ns(self.world.now_ns)
+                .cluster(self.world.now_ns)
+                .as_nanos()
                 .abs_diff(self.unix_ns())
         });
         errors

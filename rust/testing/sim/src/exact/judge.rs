@@ -214,7 +214,7 @@ impl Run {
         let Algorithm::Window { bucket_ns, .. } = rule.algorithm else {
             return false;
         };
-        let [answered, responded] = passage.dated_ns.map(|at_ns| at_ns / bucket_ns);
+        let [answered, responded] = passage.dated.map(|at| at.as_nanos() / bucket_ns);
         passage.responded_ns.is_some() && responded < answered
     }
 
@@ -223,8 +223,8 @@ impl Run {
         let demand = |(at, &(rule, key, hits)): (usize, &(u16, u32, u32))| {
             let charged_ns = match response.filter(|_| at == 0) {
                 Some(response) => (passage.responded_ns.is_some() && response.is_charged)
-                    .then_some(passage.dated_ns[1]),
-                None => passage.is_admitted().then_some(passage.dated_ns[0]),
+                    .then_some(passage.dated[1].as_nanos()),
+                None => passage.is_admitted().then_some(passage.dated[0].as_nanos()),
             };
             Demand {
                 rule: rule.into(),
@@ -300,8 +300,8 @@ impl Run {
             });
             requests.extend((passage.is_admitted() && !is_lost).then(|| Request {
                 member: attempt.member,
-                sent_ns: passage.dated_ns[0],
-                answered_ns: passage.dated_ns[0],
+                sent_ns: passage.dated[0].as_nanos(),
+                answered_ns: passage.dated[0].as_nanos(),
                 clock_error_ns: passage.clock_error_ns,
                 admitted: true,
                 charges: charges.collect(),

@@ -1,25 +1,24 @@
 //! The leases of a simulated gabiond.
 
 use std::collections::BTreeMap;
-use std::num::NonZeroU64;
 
 use gabion_node::Now;
-use gabion_pipeline::leases::{Lease, LeaseBook, expire, release};
+use gabion_pipeline::leases::{Lease, LeaseBook, PaidAt, expire, release};
 use gabion_pipeline::lifecycle::{Charging, Lifecycle};
 use gabion_pipeline::{Finding, Store as _};
 use gabion_pump::{Command, Fate, Lessor};
-use gabion_rule::Key;
 use gabion_rule::in_flight::{Report, Transfer};
+use gabion_rule::{ClusterTime, Key};
 use gabion_wire::Release;
 
 use super::Member;
 use super::asking::{Adapter, command};
 
-/// A lease's number is also the ticket of its grants. Its times are cluster times.
+/// A lease's number is also the ticket of its grants.
 #[derive(Debug)]
 pub(crate) struct Leases {
-    pub(crate) book: LeaseBook<Lifecycle>,
-    packed: BTreeMap<u64, Lease<Lifecycle>>,
+    pub(crate) book: LeaseBook<Lifecycle, ClusterTime>,
+    packed: BTreeMap<u64, Lease<Lifecycle, ClusterTime>>,
     /// What no peer took, as a state file would keep it.
     pub(crate) saved: Vec<Transfer>,
     pub(crate) saved_releases: Vec<Release>,
@@ -56,36 +55,36 @@ impl Default for Leases {
 struct Desk<'d> {
     leases: &'d mut Leases,
     adapter: Adapter<'d>,
-    now_ns: u64,
+    now: ClusterTime,
 }
 
 impl Member {
     /// Expires leases, and lets the courier run. `saved` has leases from a state file.
     pub(crate) fn deliver(&mut self, now: Now, saved: &[Transfer]) {
         let Some(leases) = &mut self.leases else {
-            self.grants.deliver(&mut self.node, None, now.mono_ns);
+            self.grants.deliver(&mut self.node, None, now.mono);
             return;
         };
         let adapter = Adapter(&self.table, &self.asking);
         let commands = &mut leases.commands;
         let charges = &mut leases.charges;
         let charging = &mut Charging {
-            now_ns: now.cluster_ns,
+            now: now.cluster,
             record: &mut |found: Finding<'_>| charges.push(charge_of(found)),
         };
-        leases.book.expire(now.cluster_ns, |lease, mut entry| {
+        leases.book.expire(now.cluster, |lease, mut entry| {
             let life = &mut entry.request;
-            entry.paid_ns = expire(life, &adapter, charging);
+            entry.paid_at = expire(life, &adapter, charging);
             commands.extend(life.endings().map(|ended| command(lease, ended)));
             life.awaits_cost().then_some(entry)
         });
         let mut desk = Desk {
             leases,
             adapter,
-            now_ns: now.cluster_ns,
+            now: now.cluster,
         };
         saved.iter().for_each(|transfer| _ = desk.adopt(transfer));
-        (self.grants).deliver(&mut self.node, Some(&mut desk), now.mono_ns);
+        (self.grants).deliver(&mut self.node, Some(&mut desk), now.mono);
         for command in leases.commands.drain(..) {
             self.grants.submit(command);
         }
@@ -114,12 +113,12 @@ impl Lessor for Desk<'_> {
         };
         let charges = &mut self.leases.charges;
         let charging = &mut Charging {
-            now_ns: self.now_ns,
+            now: self.now,
             record: &mut |found: Finding<'_>| charges.push(charge_of(found)),
         };
         release(
             &mut entry.request,
-            entry.paid_ns,
+            entry.paid_at,
             &self.adapter,
             report,
             charging,
@@ -133,7 +132,7 @@ impl Lessor for Desk<'_> {
     }
 
     fn adopt(&mut self, transfer: &Transfer) -> bool {
-        let (entry, claims) = Lease::adopt(transfer, &self.adapter, self.now_ns);
+        let (entry, claims) = Lease::adopt(transfer, &self.adapter, self.now);
         let hold = Command::Hold(transfer.lease, claims);
         self.leases.commands.push(hold);
         self.leases.book.insert(transfer.lease, entry);
@@ -143,10 +142,10 @@ impl Lessor for Desk<'_> {
 
     fn pack(&mut self) -> Vec<Transfer> {
         self.leases.packed.extend(self.leases.book.drain());
-        let transfer = |(lease, entry): (&u64, &Lease<Lifecycle>)| Transfer {
+        let transfer = |(lease, entry): (&u64, &Lease<Lifecycle, ClusterTime>)| Transfer {
             lease: *lease,
-            expiry_ns: entry.paid_ns.map_or(entry.expiry_ns, NonZeroU64::get),
-            is_paid: entry.paid_ns.is_some(),
+            expiry_ns: entry.paid_at.map_or(entry.expiry, PaidAt::get).as_nanos(),
+            is_paid: entry.paid_at.is_some(),
             parts: entry.request.parts(),
         };
         self.leases.packed.iter().map(transfer).collect()

@@ -15,8 +15,8 @@ impl Member {
             make_table(config, self.index),
         ));
         let old_specs = std::mem::replace(&mut self.specs, sub_specs(config, self.index));
-        let cluster_ns = self.clock.cluster_ns(now_ns);
-        gabion_table::carry(&old, &old_specs, &mut self.table, &self.specs, cluster_ns);
+        let now = self.clock.cluster(now_ns);
+        gabion_table::carry(&old, &old_specs, &mut self.table, &self.specs, now);
     }
 
     /// Gives its running node and pump the rules of `config`, on a new table.
@@ -39,7 +39,7 @@ impl Member {
         let now = self.now(now_ns);
         (self.pump).reload(reload, &mut self.node, &mut self.grants, now);
         self.turn(config.plant, now_ns);
-        self.table.take_over(&old, &|| now.cluster_ns, &mut || {});
+        self.table.take_over(&old, &|| now.cluster, &mut || {});
         self.pump.end_copy();
     }
 }

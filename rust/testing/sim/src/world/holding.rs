@@ -41,7 +41,7 @@ impl World {
         self.members[request.member].asking.tenant = request.tenant;
         let member = &self.members[request.member];
         let adapter = &member.adapter();
-        let now_ns = member.clock.cluster_ns(self.now_ns);
+        let now = member.clock.cluster(self.now_ns);
         let mut batch = Batch::default();
         let check = |&(rule, key, hits): &_| member.asking.check(rule, key, hits);
         batch.checks.extend(request.checks.iter().map(check));
@@ -50,15 +50,15 @@ impl World {
             can_ask: true,
             ..Terms::default()
         };
-        let mono_ns = member.clock.mono_ns(self.now_ns);
-        let claims = request.life.begin(&mut batch, adapter, terms, now_ns);
+        let mono = member.clock.mono(self.now_ns);
+        let claims = request.life.begin(&mut batch, adapter, terms, now);
         let ticket = request.ticket;
         for index in (0..ruled).filter(|_| !request.life.is_ruled()) {
             self.submit(request.member, Command::End(ticket, index, Ending::Unused));
         }
         let adapter = &self.members[request.member].adapter();
         if let Some(claims) = claims {
-            let Some(queueing) = request.life.queueing(mono_ns) else {
+            let Some(queueing) = request.life.queueing(mono) else {
                 self.submit(request.member, Command::Ask(ticket, claims));
                 return None;
             };
@@ -71,9 +71,9 @@ impl World {
             self.submit(request.member, Command::Enqueue(waiter.into()));
             return None;
         }
-        let summary = batch.decide(adapter, now_ns, |_, _| {});
+        let summary = batch.decide(adapter, now, |_, _| {});
         let is_admitted = !summary.denied;
-        let decided = Decided::of(&summary, now_ns);
+        let decided = Decided::of(&summary, now);
         request.life.conclude(&mut batch, adapter, decided);
         self.tell(request.member, request.ticket, &mut request.life);
         Some(is_admitted)

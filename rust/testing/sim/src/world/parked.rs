@@ -11,7 +11,7 @@ use gabion_pipeline::exact::Waited;
 use gabion_pipeline::lifecycle::{Charging, Decided, End, Lifecycle, Terms, reports};
 use gabion_pipeline::wake::HitWeight;
 use gabion_pump::Command;
-use gabion_rule::{Counted, RuleIdx};
+use gabion_rule::{ClusterTime, Counted, RuleIdx};
 
 use super::{Answer, BATCH_NS, Event, World};
 use crate::adapter::check;
@@ -60,7 +60,7 @@ pub(crate) struct Passage {
     pub(crate) answer: Option<(u64, bool)>,
     pub(crate) responded_ns: Option<u64>,
     /// The cluster times of the answer and the response, by the clocks that dated their hits.
-    pub(crate) dated_ns: [u64; 2],
+    pub(crate) dated: [ClusterTime; 2],
     /// The largest error of any member's clock at its arrival or its answer.
     pub(crate) clock_error_ns: u64,
 }
@@ -149,12 +149,12 @@ impl World {
             peak_patience_ns: 0,
             answer: None,
             responded_ns: None,
-            dated_ns: [0; 2],
+            dated: [ClusterTime::ZERO; 2],
             clock_error_ns: self.clock_error_ns(),
         };
-        let (mut batch, now_ns) = (passage.batch(member), member.clock.cluster_ns(self.now_ns));
+        let (mut batch, now) = (passage.batch(member), member.clock.cluster(self.now_ns));
         let mut life = Lifecycle::default();
-        let Some(claims) = life.begin(&mut batch, &member.adapter(), passage.terms(true), now_ns)
+        let Some(claims) = life.begin(&mut batch, &member.adapter(), passage.terms(true), now)
         else {
             return self.answer(ticket, passage, life);
         };
@@ -170,8 +170,8 @@ impl World {
 
     fn clock_error_ns(&self) -> u64 {
         let members = self.members.iter().filter(|member| !member.gone);
-        let clocks = members.map(|member| member.clock.cluster_ns(self.now_ns));
-        let errors = clocks.map(|ns| ns.abs_diff(WORLD_UNIX_NS + self.now_ns));
+        let clocks = members.map(|member| member.clock.cluster(self.now_ns));
+        let errors = clocks.map(|now| now.as_nanos().abs_diff(WORLD_UNIX_NS + self.now_ns));
         errors.max().unwrap_or(0)
     }
 
@@ -254,10 +254,10 @@ impl World {
     fn answer(&mut self, ticket: u64, mut passage: Passage, mut life: Lifecycle) -> Option<Answer> {
         let (index, member) = (passage.member, &self.members[passage.member]);
         let adapter = &member.adapter();
-        let (mut batch, now_ns) = (passage.batch(member), member.clock.cluster_ns(self.now_ns));
+        let (mut batch, now) = (passage.batch(member), member.clock.cluster(self.now_ns));
         let (mut weight, mut answers) = (HitWeight::default(), Vec::new());
-        let _ = life.begin(&mut batch, adapter, passage.terms(false), now_ns);
-        let summary = batch.decide(adapter, now_ns, |finding, denied| {
+        let _ = life.begin(&mut batch, adapter, passage.terms(false), now);
+        let summary = batch.decide(adapter, now, |finding, denied| {
             let (verdict, fail_open) = (finding.charge.verdict, finding.charge.fail_open);
             weight.include(finding.recorded_hits(denied), &verdict.reading);
             answers.push(Answer { verdict, fail_open });
@@ -268,14 +268,14 @@ impl World {
         passage.is_crowded_out = answers
             .iter()
             .any(|answer| waits(answer) == (SECOND, SECOND));
-        let decided = Decided::of(&summary, now_ns);
+        let decided = Decided::of(&summary, now);
         life.conclude(&mut batch, adapter, decided);
         self.tell(index, ticket, &mut life);
         if self.members[index].report(weight) {
             self.wake(index, self.now_ns + BATCH_NS);
         }
         passage.answer = Some((self.now_ns, is_admitted));
-        passage.dated_ns[0] = now_ns;
+        passage.dated[0] = now;
         passage.clock_error_ns = passage.clock_error_ns.max(self.clock_error_ns());
         if passage.has_lapsed() {
             let known = self
@@ -290,7 +290,7 @@ impl World {
             answer.verdict.outcome = Outcome::Denied;
         }
         if self.parked.done.is_none() {
-            self.note_answer(index, charge, &answer, now_ns);
+            self.note_answer(index, charge, &answer, now);
         }
         match passage.call.response.filter(|_| is_admitted) {
             Some(response) => {
@@ -308,13 +308,13 @@ impl World {
     fn respond(&mut self, ticket: u64, mut passage: Passage, mut life: Lifecycle, index: usize) {
         let member = &self.members[index];
         let adapter = &member.adapter();
-        let now_ns = member.clock.cluster_ns(self.now_ns);
+        let now = member.clock.cluster(self.now_ns);
         let is_charged = passage.call.response.is_some_and(|late| late.is_charged);
         if passage.terms(false).end == End::Reported {
             let admitted = passage.batch(member);
             let mut charged = Batch::default();
             (charged.checks).extend(is_charged.then(|| admitted.checks[0].settled(None)));
-            let decided = Decided::of(&charged.decide(adapter, now_ns, |_, _| {}), now_ns);
+            let decided = Decided::of(&charged.decide(adapter, now, |_, _| {}), now);
             for (counter, how) in reports(&admitted, &charged, adapter, decided) {
                 self.submit(index, Command::Report(counter, how));
             }
@@ -322,13 +322,14 @@ impl World {
             let status = if is_charged { CHARGED } else { 200 }.to_string();
             let hits = passage.call.charges[0].2.into();
             let charging = &mut Charging {
-                now_ns,
+                now,
                 record: &mut |_| {},
             };
             life.respond(adapter, status.as_bytes(), |_| Some(hits), charging);
             self.tell(index, ticket, &mut life);
         }
-        (passage.responded_ns, passage.dated_ns[1]) = (Some(self.now_ns), now_ns);
+        passage.responded_ns = Some(self.now_ns);
+        passage.dated[1] = now;
         self.close(passage);
     }
 }

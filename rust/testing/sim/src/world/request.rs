@@ -1,7 +1,7 @@
 //! Makes one request, records it in the ground truth and runs the checkers on its answer.
 
 use gabion_admit::{Outcome, Plan};
-use gabion_rule::{Key, RuleIdx};
+use gabion_rule::{ClusterTime, Key, RuleIdx};
 
 use super::parked::Call;
 use super::{Answer, World, head_ahead};
@@ -23,7 +23,7 @@ impl World {
             let (charges, response) = (vec![(rule, n, hits)], None);
             return self.call(member, Call { charges, response });
         }
-        let cluster_ns = self.members[member].clock.cluster_ns(now_ns);
+        let now = self.members[member].clock.cluster(now_ns);
         let mut answer = self.decide(member, [check(local, key, hits, None)]).1[0];
         if self.config.plant == Plant::DenyEarly && answer.verdict.reading.remaining < 3 {
             answer.verdict.outcome = Outcome::Denied;
@@ -31,7 +31,7 @@ impl World {
         if !answer.allowed() {
             self.check_denial(member, rule, key, hits, &answer.verdict);
         }
-        self.note_answer(member, (rule, n, hits), &answer, cluster_ns);
+        self.note_answer(member, (rule, n, hits), &answer, now);
         Some(answer)
     }
 
@@ -40,7 +40,7 @@ impl World {
         member: usize,
         (rule, n, hits): (RuleIdx, u32, u32),
         answer: &Answer,
-        cluster_ns: u64,
+        now: ClusterTime,
     ) {
         let key = member::key(rule, n);
         self.report.requests += 1;
@@ -52,7 +52,7 @@ impl World {
             self.report.admitted += 1;
             self.members[member].traffic.admitted += 1;
             self.note_unpolled(member, hits, answer);
-            self.admitted(member, rule, key, hits, cluster_ns);
+            self.admitted(member, rule, key, hits, now);
         }
         self.trace_answer(member, answer);
         self.record_answer(member, rule, answer);
@@ -60,14 +60,14 @@ impl World {
         self.check_counter(member, rule, key);
     }
 
-    fn admitted(&mut self, member: usize, rule: RuleIdx, key: Key, hits: u32, cluster_ns: u64) {
+    fn admitted(&mut self, member: usize, rule: RuleIdx, key: Key, hits: u32, now: ClusterTime) {
         let plan = self.config.rules[usize::from(rule)].plan();
-        let epoch = plan.epoch_of(cluster_ns);
+        let epoch = plan.epoch_of(now);
         let state = &self.members[member];
         // The table may have charged a later epoch, if the clock went back or a later epoch's
         // remote totals came early.
         let mut maybe = self.truth.later(rule, key, epoch, state.life);
-        let peak = plan.epoch_of(state.peak_cluster_ns);
+        let peak = plan.epoch_of(state.peak_cluster);
         for later in epoch + 1..=epoch + head_ahead(&plan) {
             let possible = later <= peak || state.remote(rule, key, later) > 0;
             if possible && !maybe.contains(&later) {
@@ -77,7 +77,7 @@ impl World {
         self.truth
             .admit(rule, key, epoch, &maybe, state.life, u64::from(hits));
         if matches!(plan, Plan::Gcra(_)) {
-            self.truth.log_hit(rule, key, cluster_ns, hits);
+            self.truth.log_hit(rule, key, now, hits);
         }
         self.check_strict(member, rule, key, epoch);
         self.check_bound(member, rule, key, hits);

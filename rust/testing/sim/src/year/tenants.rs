@@ -172,7 +172,7 @@ impl Tenants {
                 member,
                 sent_ns: at_ns,
                 answered_ns: at_ns,
-                clock_error_ns: now.cluster_ns.abs_diff(at_ns).min(20 * MS),
+                clock_error_ns: now.cluster.as_nanos().abs_diff(at_ns).min(20 * MS),
                 admitted,
                 charges: vec![gabion_oracle::Charge {
                     rule,

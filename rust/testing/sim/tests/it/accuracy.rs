@@ -1,5 +1,6 @@
 //! Over-admission, replication lag and traffic.
 
+use gabion_rule::ClusterTime;
 use gabion_sim::World;
 use gabion_sim::config::{Keys, Load, MS, SECOND, WorldConfig};
 use gabion_sim::member::key;
@@ -22,7 +23,7 @@ fn minutes(members: usize, limit: u32, per_second: u64, minutes: u64) -> Vec<u64
     let mut world = World::new(config);
     world.run_until(60 * (minutes + 1) * SECOND);
     assert_eq!(world.violation(), None);
-    let first = plan.epoch_of(gabion_sim::clock::WORLD_UNIX_NS) + 1;
+    let first = plan.epoch_of(ClusterTime::from_nanos(gabion_sim::clock::WORLD_UNIX_NS)) + 1;
     (0..minutes)
         .map(|n| world.truth.epoch(0, key(0, 1), first + n).total())
         .collect()
@@ -192,7 +193,7 @@ fn a_burst_of_ten_times_the_limit_in_50_ms_admits_at_most_120_percent() {
         let mut world = World::new(config);
         world.run_until(4 * SECOND);
         assert_eq!(world.violation(), None);
-        let epoch = plan.epoch_of(gabion_sim::clock::WORLD_UNIX_NS);
+        let epoch = plan.epoch_of(ClusterTime::from_nanos(gabion_sim::clock::WORLD_UNIX_NS));
         let admitted = world.truth.epoch(0, key(0, 1), epoch).total();
         println!("seed {seed}: {admitted} of 1000");
         assert!(

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use gabion_pipeline::bans::{Ban, BanState};
-use gabion_pipeline::{Batch, Check, Cost, Store};
+use gabion_pipeline::{Batch, Check, Cost, Location, Store};
 use gabion_rule::denied::Scope;
-use gabion_rule::{Applies, Counted, Mode};
+use gabion_rule::{Applies, ClusterTime, Counted, Mode};
 use gabion_sim::World;
 use gabion_sim::config::{Fault, MS, SECOND, WorldConfig};
 use gabion_sim::differential::Trial;
@@ -81,12 +81,12 @@ impl Cluster {
         self.world.member(at).table.denied_keys().unwrap()
     }
 
-    fn now_ns(&self, at: usize) -> u64 {
-        self.world.member(at).clock.cluster_ns(self.world.now_ns())
+    fn now(&self, at: usize) -> ClusterTime {
+        self.world.member(at).clock.cluster(self.world.now_ns())
     }
 
     fn now_ms(&self) -> u64 {
-        self.now_ns(0) / MS
+        self.now(0).as_millis()
     }
 
     /// Decides a request that charges nothing: one of 0 hits fits, and one of 4 overflows. Returns
@@ -98,22 +98,23 @@ impl Cluster {
             limit: None,
             counted: Counted::Now,
         };
-        let mut check = Check::new(applies, (0, 0), Mode::Enforce, Cost { hits, ..Cost::ONE });
-        check.ban = BanState::Clear;
-        let (mut batch, now_ns) = (Batch::default(), self.now_ns(at));
-        batch.checks.push(check);
-        let summary = batch.decide(
-            &Banning(self.world.member(at), self.after),
-            now_ns,
-            |_, _| {},
+        let mut check = Check::new(
+            applies,
+            Location::in_first_zone(0),
+            Mode::Enforce,
+            Cost { hits, ..Cost::ONE },
         );
+        check.ban = BanState::Clear;
+        let (mut batch, now) = (Batch::default(), self.now(at));
+        batch.checks.push(check);
+        let summary = batch.decide(&Banning(self.world.member(at), self.after), now, |_, _| {});
         let finding = summary.enforced.unwrap();
         assert_eq!(
             summary.denied,
             hits > 3 || finding.check.ban == BanState::Banned
         );
         if summary.denied {
-            (self.keys(at)).record((SCOPE, check.key), (3, BAN_S), now_ns / MS, || {
+            (self.keys(at)).record((SCOPE, check.key), 3, BAN_S, now.as_millis(), || {
                 Some(n.to_le_bytes())
             });
         }
@@ -266,9 +267,9 @@ impl Charging {
         Charging { trial, after }
     }
 
-    fn now_ns(&self, at: usize) -> u64 {
+    fn now(&self, at: usize) -> ClusterTime {
         let world = self.trial.world();
-        world.member(at).clock.cluster_ns(world.now_ns())
+        world.member(at).clock.cluster(world.now_ns())
     }
 
     /// Returns whether a request was admitted.
@@ -279,12 +280,17 @@ impl Charging {
             limit: None,
             counted: Counted::Now,
         };
-        let mut check = Check::new(applies, (0, 0), Mode::Enforce, Cost { hits, ..Cost::ONE });
+        let mut check = Check::new(
+            applies,
+            Location::in_first_zone(0),
+            Mode::Enforce,
+            Cost { hits, ..Cost::ONE },
+        );
         check.ban = BanState::Clear;
         let mut batch = Batch::default();
         batch.checks.push(check);
         let store = Banning(self.trial.world().member(at), self.after);
-        !batch.decide(&store, self.now_ns(at), |_, _| {}).denied
+        !batch.decide(&store, self.now(at), |_, _| {}).denied
     }
 
     /// Resets a key at the first member, as the admin API does.
@@ -292,7 +298,7 @@ impl Charging {
         assert!(self.trial.reset_key(0, 0, n));
         self.trial.run_for(15 * MS);
         let keys = self.trial.world().member(0).table.denied_keys().unwrap();
-        keys.lift((SCOPE, key(0, n)), true, self.now_ns(0) / MS);
+        keys.lift((SCOPE, key(0, n)), true, self.now(0).as_millis());
     }
 }
 

@@ -1,5 +1,6 @@
 //! Compares the reported bound with the actual over-admission.
 
+use gabion_rule::ClusterTime;
 use gabion_sim::World;
 use gabion_sim::config::{Keys, Load, MS, SECOND, WorldConfig};
 use gabion_sim::member::key;
@@ -23,7 +24,7 @@ fn minute(members: usize, limit: u32, per_second: u64) -> (u64, u64) {
     config.loads.push(load);
     let plan = config.rules[0].plan();
     let mut world = World::new(config);
-    let epoch = plan.epoch_of(gabion_sim::clock::WORLD_UNIX_NS) + 2;
+    let epoch = plan.epoch_of(ClusterTime::from_nanos(gabion_sim::clock::WORLD_UNIX_NS)) + 2;
     world.run_until(120 * SECOND);
     let mut most = 0;
     while world.now_ns() < 179 * SECOND && world.truth.epoch(0, key(0, 1), epoch).total() == 0 {

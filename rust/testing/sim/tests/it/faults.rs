@@ -104,8 +104,8 @@ fn a_clock_that_steps_while_running_is_brought_back() {
         world.apply(Fault::ClockStep { member: 0, by_ns });
         world.run_for(8 * SECOND);
         let off = |world: &World| {
-            let now = |m: usize| world.member(m).now(world.now_ns()).cluster_ns;
-            now(0).abs_diff(now(1))
+            let now = |m: usize| world.member(m).now(world.now_ns()).cluster;
+            now(0).as_nanos().abs_diff(now(1).as_nanos())
         };
         assert!(
             off(&world) <= 20 * MS,

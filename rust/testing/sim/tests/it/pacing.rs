@@ -1,6 +1,6 @@
 //! The excess of each pace under a burst of ten times the limit.
 
-use gabion_rule::Pace;
+use gabion_rule::{ClusterTime, Pace};
 use gabion_sim::World;
 use gabion_sim::config::{MS, SECOND, WorldConfig};
 use gabion_sim::member::key;
@@ -40,7 +40,7 @@ fn admitted(seed: u64, pace: Pace, for_ns: u64) -> u64 {
     }
     world.run_for(SECOND);
     assert_eq!(world.violation(), None);
-    let epoch = plan.epoch_of(unix_ns + start_ns);
+    let epoch = plan.epoch_of(ClusterTime::from_nanos(unix_ns + start_ns));
     world.truth.epoch(0, key(0, 1), epoch).total()
 }
 

@@ -227,7 +227,8 @@ const RULES: [&str; 11] = [
 
 /// The counter of a call under each of those.
 fn counters_of(user: &str, [org, region, plan]: Row, group: &str) -> [(bool, String); 11] {
-    let (is_pro, has_org) = (plan == "pro", !org.is_empty());
+    let is_pro = plan == "pro";
+    let has_org = !org.is_empty();
     [
         (is_pro, user.to_owned()),
         (is_pro, user.to_owned()),

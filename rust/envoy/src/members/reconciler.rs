@@ -26,8 +26,8 @@ const LEAVE: Duration = Duration::from_secs(1);
 
 static THREAD: OnceLock<Thread> = OnceLock::new();
 
-/// Starts the keeper and the background runtime, unless they are running. Only Envoy's main thread
-/// calls this.
+/// Starts the reconciler and the background runtime, unless they are running. Only Envoy's main
+/// thread calls this.
 pub(super) fn start() -> std::io::Result<()> {
     background::start()?;
     if THREAD.get().is_none() {
@@ -66,22 +66,22 @@ fn run() {
         }
         let mut pause = TICK.saturating_sub(ticked.elapsed());
         for (name, member, accepted) in members() {
-            // The first `reached` filters have had a request, or count as if they had. They come
+            // The first `active` filters have had a request, or count as if they had. They come
             // first, so that the filter of a listener that is still warming displaces none that
             // serves.
-            let (filters, reached) = versions::by_precedence(&accepted);
+            let (filters, active) = versions::by_precedence(&accepted);
             let Some(first) = filters.first() else {
                 stop_if_unused(&name);
                 continue;
             };
-            follow(&name, &member, &accepted, &filters, reached);
+            follow(&name, &member, &accepted, &filters, active);
             serve_admin(&name, &member, first.version.config.admin.as_ref());
             // Let the console's chart read the counters.
             member.tick();
             // The member has its peers' counts, or has waited long enough. A filter that has had no
             // request keeps its gate shut, because its rules may not apply yet.
             if member.is_warm() {
-                for entry in &filters[..reached] {
+                for entry in &filters[..active] {
                     entry.gate.open();
                 }
             } else {
@@ -97,11 +97,11 @@ fn run() {
 }
 
 /// Reloads the member if its filters call for another configuration. `filters` are the `accepted`
-/// ones in order of precedence, of which the first `reached` have had a request.
+/// ones in order of precedence, of which the first `active` have had a request.
 ///
 /// A `Transition` holds two candidate configurations: the filters by precedence, and by age alone.
 /// `choose` takes the first unless the member's table or attributes do not suffice for it.
-fn follow(name: &str, member: &Member, accepted: &[Entry], filters: &[Entry], reached: usize) {
+fn follow(name: &str, member: &Member, accepted: &[Entry], filters: &[Entry], active: usize) {
     let transition = Transition::new(filters, accepted);
     let (earlier, applied) = with_hosted(name, |hosted| {
         let earlier = std::mem::replace(&mut hosted.transition, transition.clone());
@@ -117,7 +117,7 @@ fn follow(name: &str, member: &Member, accepted: &[Entry], filters: &[Entry], re
         return;
     }
     // Tell the operator if a filter that has served requests loses its own rules to a newer filter.
-    if filters[..reached]
+    if filters[..active]
         .iter()
         .any(|entry| !wanted.has_rules_of(&entry.version))
     {

@@ -15,7 +15,7 @@ use crate::world::World;
 /// A control command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum Order {
+pub enum ControlCommand {
     /// Resets a limiter.
     Raise {
         /// At which member.
@@ -49,15 +49,15 @@ enum Value {
 
 impl World {
     /// Executes a control command now, unless the member's driver is not running.
-    pub fn order(&mut self, order: Order) {
-        let (Order::Raise { member, .. } | Order::Set { member, .. }) = order;
+    pub fn execute(&mut self, command: ControlCommand) {
+        let (ControlCommand::Raise { member, .. } | ControlCommand::Set { member, .. }) = command;
         if !self.members[member].driving(self.now_ns) {
             return;
         }
         let now = self.members[member].now(self.now_ns);
         let state = &mut self.members[member];
-        let what = match order {
-            Order::Raise { limiter, .. } => {
+        let what = match command {
+            ControlCommand::Raise { limiter, .. } => {
                 let Ok(generation) = state.node.raise_generation(limiter, now) else {
                     return;
                 };
@@ -66,7 +66,7 @@ impl World {
                     generation,
                 }))
             }
-            Order::Set { flag, percent, .. } => {
+            ControlCommand::Set { flag, percent, .. } => {
                 let share = percent.and_then(Share::percent);
                 if state.node.set_flag(flag, share, now).is_err() {
                     return;
@@ -121,9 +121,9 @@ impl World {
         }
     }
 
-    /// With [`Plant::DeafToOrders`], strips resets and flags from frames to member 1.
+    /// With [`Plant::DeafToCommands`], strips resets and flags from frames to member 1.
     pub(crate) fn strip_commands(&self, to: usize, bytes: &mut Vec<u8>) {
-        if self.config.plant != Plant::DeafToOrders || to != 1 {
+        if self.config.plant != Plant::DeafToCommands || to != 1 {
             return;
         }
         let Ok(frame) = decode(bytes) else { return };

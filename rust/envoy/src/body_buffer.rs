@@ -16,21 +16,21 @@ const BODY_BYTES_MAX: u64 = 8 << 20;
 /// What is read of a body without a length, such as that of a gRPC call.
 const UNKNOWN_LENGTH_BYTES: u64 = 1 << 20;
 
-/// The sum of all [`BodyRoom::bytes`]. It guards no other data.
+/// The sum of all [`BodyBuffer::bytes`]. It guards no other data.
 static TAKEN_BYTES: AtomicU64 = AtomicU64::new(0);
 
 /// One request's part of the budget, until it is dropped. A request that gets no part waits with
 /// its body unread.
-pub(crate) struct BodyRoom {
+pub(crate) struct BodyBuffer {
     bytes: u64,
     /// The request's buffer limit before it was raised.
     limit_before: u64,
 }
 
-impl BodyRoom {
+impl BodyBuffer {
     /// Raises the request's buffer limit to fit its body, if that is needed and there is room.
     #[cold]
-    pub(crate) fn take(host: &HostStream<'_>) -> Option<Box<BodyRoom>> {
+    pub(crate) fn take(host: &HostStream<'_>) -> Option<Box<BodyBuffer>> {
         // An HTTP/1 request shares no flow-control window, so its unread body blocks nobody.
         if !host.is_multiplexed() {
             return None;
@@ -44,7 +44,7 @@ impl BodyRoom {
         let with_body = |taken: u64| Some(taken + bytes).filter(|sum| *sum <= TOTAL_BYTES_MAX);
         TAKEN_BYTES.try_update(Relaxed, Relaxed, with_body).ok()?;
         host.set_buffer_limit(bytes);
-        Some(Box::new(BodyRoom {
+        Some(Box::new(BodyBuffer {
             bytes,
             limit_before,
         }))
@@ -57,7 +57,7 @@ impl BodyRoom {
     }
 }
 
-impl Drop for BodyRoom {
+impl Drop for BodyBuffer {
     fn drop(&mut self) {
         TAKEN_BYTES.fetch_sub(self.bytes, Relaxed);
     }
