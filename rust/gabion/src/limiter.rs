@@ -73,7 +73,7 @@ impl Limiter {
 
     /// Configures a limiter for a YAML policy, in the format that nginx and gabiond read.
     pub fn builder(policy: impl Into<String>) -> Builder {
-        Builder::new(Source::text(policy.into()))
+        Builder::new(Source::Text(policy.into()))
     }
 
     /// Charges one hit to `key`. Short for `check(&[("key", key)])`.
@@ -149,7 +149,7 @@ impl Limiter {
     /// # Errors
     /// The policy is invalid or does not fit. The active one stays.
     pub fn reload(&self, policy: impl Into<String>) -> Result<(), Error> {
-        self.0.reload_from(Ok(Source::text(policy.into())))
+        self.0.reload_from(Ok(Source::Text(policy.into())))
     }
 
     /// As [`Limiter::reload`], from a file as for [`Builder::from_file`].

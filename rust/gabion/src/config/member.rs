@@ -36,6 +36,15 @@ pub struct RuntimeConfig {
     pub member_place: Option<u32>,
 }
 
+/// The first rule with `pace: strict`, if the member has no `ordinal` to select its share with.
+pub(crate) fn rule_needing_ordinal(rules: &[Rule], ordinal: Option<u32>) -> Option<&Rule> {
+    if ordinal.is_some() {
+        return None;
+    }
+    // Only a strict pace has a number of members.
+    rules.iter().find(|rule| rule.pace.members().is_some())
+}
+
 /// The keys of `runtime` that replace a member's randomness. The Envoy module does not have them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
@@ -161,11 +170,7 @@ impl MemberConfig {
 
     /// Reports a rule with `pace: strict` to the YAML `document` if this member has no ordinal.
     pub fn check_ordinal(&self, rules: &[Rule], document: &MapReader<'_, '_>) {
-        // Only a strict pace has a number of members.
-        let strict = rules.iter().find(|rule| rule.pace.members().is_some());
-        if let Some(rule) = strict
-            && self.runtime.member_place.is_none()
-        {
+        if let Some(rule) = rule_needing_ordinal(rules, self.runtime.member_place) {
             let text = format!(
                 "rule {} is pace=strict, so each member needs a unique ordinal; set \
                  runtime.member_place to 0 on the first member, 1 on the next, and so on",

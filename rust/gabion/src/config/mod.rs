@@ -20,6 +20,7 @@ use std::path::PathBuf;
 pub use discovery::Discovery;
 pub use gossip::{Gossip, GossipConfig};
 pub use headers::{ResponseHeaders, When, not_one_of};
+pub(crate) use member::rule_needing_ordinal;
 pub use member::{ExactTimeout, MemberConfig, RuntimeConfig, Seeds, SettingNames};
 pub use rules_file::policy;
 #[cfg(feature = "exact")]

@@ -21,7 +21,6 @@ use gabion_admit::exact::Timeout;
 /// The configuration of a [`Limiter`].
 #[must_use]
 pub struct Builder {
-    /// The policy's text, and where it came from.
     source: Source,
     settings: Settings,
     state_file: Option<StateFile>,
@@ -53,13 +52,7 @@ impl Builder {
 
     /// Starts from the policy of [`Limiter::per_key`]: the rule `default` in the domain `app`.
     pub fn per_key(rate: &str) -> Self {
-        // A JSON string is also a YAML string, so this quotes the caller's text.
-        let rate = serde_json::Value::from(rate);
-        let rule = format!("name: default, domain: app, descriptors: [{{key: key}}], rate: {rate}");
-        Self::new(Source {
-            name: String::new(),
-            ..Source::text(format!("limits: [{{{rule}}}]"))
-        })
+        Self::new(Source::PerKey { rate: rate.into() })
     }
 
     /// Starts from a YAML policy file, or a registry's TOML file. The admin API's `POST /reload`

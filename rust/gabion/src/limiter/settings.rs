@@ -12,11 +12,12 @@ use gabion_driver::size_tunables;
 use gabion_lists as lookups;
 use gabion_node::Tunables;
 use gabion_rule::policy::{Policy, parse_file};
-use gabion_rule::{Rule, RuleTable};
+use gabion_rule::{DescriptorConfig, Rule, RuleConfig, RuleTable};
 use gabion_support::files;
 
 use super::policy::Rules;
 use crate::cluster::Cluster;
+use crate::config::rule_needing_ordinal;
 use crate::runtime::{Error, Setup};
 use crate::specs::TableSpecs;
 use gabion_admit::exact::Timeout;
@@ -26,45 +27,76 @@ pub(super) type Loaded = (Rules, Setup);
 /// Reads a policy again from its origin, such as its file.
 pub(super) type Loader = Arc<dyn Fn(&mut Settings) -> Result<Loaded, Error> + Send + Sync>;
 
-/// The text of a policy.
-pub(super) struct Source {
-    /// What errors call the policy. It is empty for a generated policy, as that of `per_key`, whose
-    /// positions mean nothing to the caller.
-    pub(super) name: String,
-    pub(super) text: String,
-    pub(super) path: Option<PathBuf>,
+/// Where a policy comes from.
+pub(super) enum Source {
+    /// YAML that the program has given.
+    Text(String),
+    /// A file, with its text from when it was read.
+    File { path: PathBuf, text: String },
+    /// The one rule of [`crate::Limiter::per_key`]. Its rate has yet to be parsed.
+    PerKey { rate: String },
 }
 
 impl Source {
-    pub(super) fn text(text: String) -> Self {
-        Source {
-            name: "policy".into(),
-            text,
-            path: None,
-        }
-    }
-
     pub(super) fn file(path: &Path) -> Result<Self, Error> {
         let bytes_max = gabion_rule::limits::MAX_DOCUMENT_BYTES as u64;
         let text =
             files::named(path, |name| files::text(name, bytes_max)).map_err(Error::Policy)?;
-        Ok(Source {
-            name: path.display().to_string(),
-            text,
-            path: Some(path.into()),
-        })
+        let path = path.into();
+        Ok(Source::File { path, text })
+    }
+
+    fn path(&self) -> Option<PathBuf> {
+        match self {
+            Source::File { path, .. } => Some(path.clone()),
+            Source::Text(_) | Source::PerKey { .. } => None,
+        }
+    }
+
+    /// What errors call the policy.
+    fn name(&self) -> String {
+        match self.path() {
+            Some(path) => path.display().to_string(),
+            None => "policy".to_owned(),
+        }
+    }
+
+    fn policy(&self) -> Result<Policy, Error> {
+        match self {
+            Source::Text(text) | Source::File { text, .. } => {
+                parse_file(&self.name(), text).map_err(invalid)
+            }
+            Source::PerKey { rate } => per_key_policy(rate),
+        }
     }
 
     /// What reads the file again at a reload; `None` if the policy is not from a file.
     pub(super) fn loader(&self) -> Option<Loader> {
-        let path = self.path.clone()?;
+        let path = self.path()?;
         Some(Arc::new(move |settings| {
             settings.read(&Source::file(&path)?)
         }))
     }
 }
 
-/// The settings that apply to every policy of a limiter.
+fn per_key_policy(rate: &str) -> Result<Policy, Error> {
+    let config = RuleConfig {
+        name: "default".to_owned(),
+        domain: Some("app".to_owned()),
+        descriptors: vec![DescriptorConfig::new("key")],
+        rate: Some(rate.parse().map_err(|error| invalid([error]))?),
+        ..RuleConfig::default()
+    };
+    let (rule, notices) = config.build(&[]).map_err(invalid)?;
+    Ok(Policy {
+        rules: vec![rule],
+        notices,
+        ..Policy::default()
+    })
+}
+
+/// The settings that apply to every policy of a limiter. A [`crate::Builder`] fills them, and so
+/// does a proxy's [`crate::config::MemberConfig`].
 #[derive(Default)]
 pub(super) struct Settings {
     /// The domain that checks use. It may be left out if the policy has only one.
@@ -91,29 +123,25 @@ fn invalid(errors: impl IntoIterator<Item: Display>) -> Error {
 
 impl Settings {
     pub(super) fn read(&mut self, source: &Source) -> Result<Loaded, Error> {
-        let policy = match parse_file(&source.name, &source.text) {
-            Err(all) if source.name.is_empty() => Err(invalid(all.iter().map(|e| &e.message))),
-            parsed => parsed.map_err(invalid),
-        }?;
+        let policy = source.policy()?;
         for notice in &policy.notices {
             tracing::warn!(event = "config_warning", "{notice}");
         }
         let domain = self.domain_of(&policy.rules, source)?;
         let loaded = self.prepare(policy, domain)?;
-        self.watched = Vec::from_iter(source.path.clone());
+        self.watched = Vec::from_iter(source.path());
         Ok(loaded)
     }
 
     /// Compiles a parsed policy, and sizes gossip for it.
     pub(super) fn prepare(&mut self, mut policy: Policy, domain: String) -> Result<Loaded, Error> {
-        for Rule { name, pace, .. } in &mut policy.rules {
-            // Only a strict pace has a number of members. It divides the limit into that many
-            // shares, and `at` gives the rule this member's share.
-            if pace.members().is_some() && self.ordinal.is_none() {
-                let problem = format!("rule {name} has pace: strict; set Builder::ordinal");
-                return Err(Error::Policy(problem));
-            }
-            *pace = pace.at(self.ordinal);
+        if let Some(Rule { name, .. }) = rule_needing_ordinal(&policy.rules, self.ordinal) {
+            let problem = format!("rule {name} has pace: strict; set Builder::ordinal");
+            return Err(Error::Policy(problem));
+        }
+        for rule in &mut policy.rules {
+            // A strict pace divides the limit into shares, and this selects the member's share.
+            rule.pace = rule.pace.at(self.ordinal);
         }
         let table = RuleTable::with_attributes(policy.rules, &policy.attributes);
         let table = table.map_err(invalid)?.with_receiver(policy.receiver);
@@ -154,7 +182,7 @@ impl Settings {
             (Some(domain), _) if domains.contains(&domain) => return Ok(domain.to_owned()),
             (_, []) => format!(
                 "{}: there are no rules, and a limiter needs one",
-                source.name
+                source.name()
             ),
             (Some(domain), _) => {
                 let all = domains.join(", ");

@@ -7,6 +7,7 @@ use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
 use axum::routing::get;
 use gabion::{Builder, Cluster, Limiter, RateLimitLayer};
+use gabion_admin::instance::Instance as _;
 use gabion_testkit::wait::{PATIENCE, until, wait_for};
 use tower_service::Service;
 
@@ -74,6 +75,18 @@ fn a_denied_cost_charges_nothing_and_a_dry_run_is_never_shown() {
         ),
         (2, 2, 10, 1)
     );
+}
+
+#[test]
+fn per_key_has_the_rule_of_its_policy() {
+    let rule = "{name: default, domain: app, descriptors: [{key: key}], rate: 10r/5m}";
+    let written = Limiter::builder(format!("limits: [{rule}]"));
+    let [written, built] = [written, Builder::per_key("10r/5m")].map(|builder| {
+        let limiter = builder.build().unwrap();
+        let table = limiter.rules();
+        (table.rules()[0].identity(), table.digests().to_vec())
+    });
+    assert_eq!(built, written);
 }
 
 #[test]
