@@ -226,7 +226,7 @@ impl MemberConfig {
             notices.push(format!(
                 "counter keys are hashed under a secret that follows from the cluster id, so \
                  collisions are computable by anyone who knows it, and whoever sees the gossip \
-                 can read denied keys, except those that look like credentials. Set {}, the same \
+                 can read denied keys, except keys that look like credentials. Set {}, the same \
                  on all members",
                 names.key_secret_file
             ));
