@@ -13,6 +13,7 @@ use gabion::http_request::Field;
 use gabion::proxy;
 use gabion_driver::StateFile;
 use gabion_rule::on_off::is_off;
+use gabion_rule::policy::values::OneOrMany;
 use gabion_rule::policy::yaml::{self, Node, Value};
 use gabion_rule::policy::{MapReader, PolicyError, Problems};
 use gabion_support::files::AdminToken;
@@ -92,7 +93,7 @@ pub(crate) struct Config {
     pub(crate) admin: Option<Admin>,
     /// The names under `owner`, which say whose rules these are. A filter replaces only filters of
     /// its own owner. The operator declares that, because Envoy does not name the filter's
-    /// listener.
+    /// listener. A filter has several names while its owner is renamed.
     pub(crate) owners: BTreeSet<String>,
     pub(crate) route: Arc<Route>,
     /// The texts of the rule files that it was parsed with.
@@ -226,10 +227,11 @@ impl Config {
             route.domain = Some(Some(domains.concat()));
             route.is_implied = true;
         }
+        let OneOrMany(owners) = map.value("owner").unwrap_or_default();
         let mut config = Config {
             member,
             admin: admin(&mut map),
-            owners: owners(&mut map),
+            owners: BTreeSet::from_iter(owners),
             route: Arc::new(route),
             files,
             has_file: map.has("rules_file"),
@@ -360,14 +362,8 @@ fn unless_off(name: &str) -> Option<String> {
     Some(name.to_owned())
 }
 
-/// The names under `owner`. A filter has several while its owner is renamed.
-fn owners(map: &mut MapReader<'_, '_>) -> BTreeSet<String> {
-    let names = map.texts("owner").unwrap_or_default();
-    names.into_iter().map(str::to_owned).collect()
-}
-
 fn admin(map: &mut MapReader<'_, '_>) -> Option<Admin> {
-    let token_file = map.text("admin_token_file").map(str::to_owned);
+    let token_file = map.value("admin_token_file");
     let text = map.text("admin_bind")?;
     if is_off(text) {
         return None;

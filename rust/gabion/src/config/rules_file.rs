@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use gabion_lists::check_paths;
 use gabion_rule::Place;
 use gabion_rule::limits::MAX_DOCUMENT_BYTES;
+use gabion_rule::policy::values::OneOrMany;
 use gabion_rule::policy::{
     FlagSpec, MapReader, Policy, PolicyError, Problems, parse_file, read_limits,
 };
@@ -40,7 +41,7 @@ pub(crate) fn policy_with(
 ) -> (Policy, Vec<PathBuf>) {
     let mut all = read_limits(map, problems);
     let mut from_files = Policy::default();
-    let paths = map.texts("rules_file").unwrap_or_default();
+    let OneOrMany::<String>(paths) = map.value("rules_file").unwrap_or_default();
     let paths = Vec::from_iter(paths.into_iter().map(|text| base.join(text)));
     for path in &paths {
         match read(path, texts) {
