@@ -14,7 +14,7 @@ use gabion_rule::KeyHasher;
 use libfuzzer_sys::fuzz_target;
 
 /// What `format` imports from its crate.
-mod state {
+mod commands {
     pub(crate) use gabion_driver::Registers;
 }
 
