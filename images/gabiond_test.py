@@ -9,6 +9,7 @@ import json
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tarfile
@@ -58,8 +59,12 @@ def main():
     checked = entered(root, config["Entrypoint"] + ["check"] + config["Cmd"])
     check(checked.wait(timeout=DEADLINE_S) == 0, "it refuses examples/compose/gabiond.yaml")
 
+    # Only Compose resolves the example's host name, and a member waits a minute for named peers.
+    silent_peer = socket.socket(type=socket.SOCK_DGRAM)
+    silent_peer.bind(("127.0.0.1", 0))
     environment = {"GABION_ENVOY_BIND": "127.0.0.1:0", "GABION_ADMIN_BIND": "127.0.0.1:0",
-                   "GABION_GOSSIP_BIND": "127.0.0.1:0"}
+                   "GABION_GOSSIP_BIND": "127.0.0.1:0",
+                   "GABION_DISCOVERY_DNS": f"127.0.0.1:{silent_peer.getsockname()[1]}"}
     member = entered(root, config["Entrypoint"] + config["Cmd"] + ["--ports-file", "/tmp/ports"],
                      env=environment)
     ports_file = os.path.join(root, "tmp/ports")
