@@ -30,7 +30,9 @@ const OF_NGINX: [Record; 5] = [
     // The state file needs a thread, and in a process with threads glibc's `malloc`, `recv` and
     // `writev` take about 145 more instructions for each request. The site pays that for its list.
     ("added by gabion_limit_req", 1_490.0, Some(235.0)),
-    ("added by gabion_limit_req, keys returned", 1_420.0, None),
+    // A key's first hit in an interval takes 156 more instructions, and the clock decides how many
+    // counted requests are such hits. The record is for a run in which most of them are.
+    ("added by gabion_limit_req, keys returned", 1_620.0, None),
 ];
 
 /// Counts both modules under callgrind.
