@@ -102,42 +102,18 @@ export function asFailure(error) {
 }
 
 /**
- * Whether a typed text has a long word, or a value that is named like a credential and not masked.
- * @param {string | null | undefined} text
- */
-function mayHaveCredential(text) {
-  const named = /(?:[_-]key|apikey|auth|cookie|jwt|pass|secret|sess|token)[^,=]*=(?!\*{3})/i;
-  const withoutId = text?.replace(/#[0-9a-f]{24}$/, '') ?? '';
-  const values = withoutId.replace(/(^|,)[\w-]+=(?=[^=])/g, '$1');
-  return /[^\s,=.:@]{16}/.test(values) || named.test(withoutId);
-}
-
-/**
  * Sends what an operator has typed or chosen in a header, because proxies log URLs.
  * @param {string} route
  * @param {Parameters} parameters
  * @param {RequestInit} options
  */
-async function call(route, parameters, options) {
+function call(route, parameters, options) {
   const query = new URLSearchParams();
   for (const [name, value] of Object.entries(parameters)) {
     if (typeof value === 'string') query.append(name, value);
   }
-  const texts = [parameters.key, parameters.entry, parameters.reason];
-  if (texts.some(Boolean)) {
-    try {
-      return await exchange(`${route}?query=header`, { 'Gabion-Query': String(query) }, options);
-    } catch (error) {
-      // Behind a balancer, a member of an earlier release can answer.
-      if (!asFailure(error).message.startsWith('`query` is not known')) throw error;
-    }
-    if (texts.some(mayHaveCredential)) {
-      throw new Failure(
-        400,
-        'this member takes a key only in the URL, where a credential would be logged; upgrade ' +
-          'it, or have its proxy pass the Gabion-Query header',
-      );
-    }
+  if (parameters.key || parameters.entry || parameters.reason) {
+    return exchange(`${route}?query=header`, { 'Gabion-Query': String(query) }, options);
   }
   return exchange(String(query) ? `${route}?${query}` : route, {}, options);
 }

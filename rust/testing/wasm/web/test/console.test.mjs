@@ -392,22 +392,20 @@ test('behind a password, it bans a key by its id and shows it with the token', a
   assert.deepEqual(page.problems, []);
 });
 
-test('no URL has a credential, and an earlier release gets only other keys', async (t) => {
+test('no URL has a credential, even if a proxy drops the header for keys', async (t) => {
   const secret = 'example_live_9f8e7d6c5b4a39281706';
   const quota = '- {name: quota, domain: d, rate: 9r/y, descriptors: [{key: org}]}\n';
   const member = await startMember(RULES + quota);
   const urls = [];
-  let isEarlier = false;
+  let dropsHeader = false;
   const proxy = await serve((from, to) => {
     urls.push(from.url);
-    // An earlier release ignores the header.
-    if (isEarlier) delete from.headers['gabion-query'];
+    if (dropsHeader) delete from.headers['gabion-query'];
     const options = { method: from.method, headers: from.headers };
     const relay = (answer) => answer.pipe(to.writeHead(answer.statusCode, answer.headers));
     from.pipe(request(`http://${member.admin}${from.url}`, options, relay));
   });
   await member.hit(secret, 3, 'org');
-  await member.hit('ann', 2);
   const page = await open(t, `${proxy}/ui/`);
   page.on('framenavigated', (frame) => urls.push(frame.url()));
   await search(page, secret);
@@ -418,15 +416,9 @@ test('no URL has a credential, and an earlier release gets only other keys', asy
   await page.click('#proceed');
   await shown(page, '#done', 'over its quota');
 
-  isEarlier = true;
+  dropsHeader = true;
   await search(page, 'ann');
-  await shown(page, '#found li', '2 of 10');
-  await buttonOf(page, '#found', 'Exempt').click();
-  assert.equal(await page.textContent('#confirm-effect'), 'Rule user will not deny it.');
-  await page.click('#proceed');
-  await shown(page, '#found li', 'exempt for');
-  await search(page, secret);
-  await shown(page, '#search-result', 'a credential would be logged');
+  await shown(page, '#search-result', '`query` is not known');
   assert.ok(!urls.join().includes(secret), urls.join());
 });
 
