@@ -59,7 +59,7 @@ pub fn headers(request: &Request, response: &Response) -> Vec<(&'static str, &'s
 }
 
 /// What the peers must be asked before a request is answered, if anything.
-pub fn question(admin: &impl Admin, request: &Request) -> Option<Asked> {
+pub fn question(admin: &dyn Admin, request: &Request) -> Option<Asked> {
     let (question, inquiry) = match request.read_route()? {
         Route::Keys => (
             keys::question(admin, request, keys::KEYS_SHOWN)?,
@@ -83,14 +83,14 @@ pub fn question(admin: &impl Admin, request: &Request) -> Option<Asked> {
 /// Answers a request that changes nothing. The time it takes grows with the number of rules. It
 /// asks no peers, so it lists the busiest keys of this member alone. Keys are given by id, as to a
 /// reader without the token.
-pub fn read(admin: &impl Admin, request: &Request) -> Response {
+pub fn read(admin: &dyn Admin, request: &Request) -> Response {
     read_surveyed(admin, request, &Survey::default(), Reader::Anonymous)
 }
 
 /// As [`read`], with the peers' answers to the [`question`], and for any reader. The `reader` says
 /// who is asking, and so whether keys are shown whole or only by their ids.
 pub fn read_surveyed(
-    admin: &impl Admin,
+    admin: &dyn Admin,
     request: &Request,
     survey: &Survey,
     reader: Reader,
@@ -99,7 +99,7 @@ pub fn read_surveyed(
     heap::trim_after(|| page(admin, request, survey, reader))
 }
 
-fn page(admin: &impl Admin, request: &Request, survey: &Survey, reader: Reader) -> Response {
+fn page(admin: &dyn Admin, request: &Request, survey: &Survey, reader: Reader) -> Response {
     let Some(route) = request.read_route() else {
         return request.unrouted();
     };
@@ -142,7 +142,7 @@ fn page(admin: &impl Admin, request: &Request, survey: &Survey, reader: Reader) 
     }
 }
 
-fn metrics(admin: &impl Admin, request: &Request) -> Response {
+fn metrics(admin: &dyn Admin, request: &Request) -> Response {
     let format = Format::accepted_by(request.accept.as_deref().unwrap_or_default());
     Response {
         status: 200,
@@ -151,12 +151,12 @@ fn metrics(admin: &impl Admin, request: &Request) -> Response {
     }
 }
 
-fn flags(instance: &impl Instance) -> Response {
+fn flags(instance: &dyn Instance) -> Response {
     let flags = instance.summary().flags;
     Response::json(200, &Value::from_iter(flags.iter().map(status::flag)))
 }
 
-fn flag(instance: &impl Instance, name: &str) -> Result<Response, Response> {
+fn flag(instance: &dyn Instance, name: &str) -> Result<Response, Response> {
     let flags = instance.summary().flags;
     let Some(flag) = flags.iter().find(|flag| flag.name == name) else {
         let error = format!("flag {name} is not declared; see GET /flags");

@@ -87,7 +87,7 @@ impl<'e> Exactness<'e> {
 }
 
 /// Adds `exact`, with the key's `owner`, to each exact rule that applies in an explanation.
-pub(crate) fn add_owners(explained: &mut Explained, instance: &impl Instance) {
+pub(crate) fn add_owners(explained: &mut Explained, instance: &dyn Instance) {
     let report = ExactReport::of(instance);
     let domain = &explained.domain;
     for rule in explained

@@ -26,7 +26,7 @@ use gabion_rule::{
     own_limits,
 };
 use gabion_table::denied::DeniedKeys;
-use gabion_table::{Mem, Table, TableStats};
+use gabion_table::{RawMem, Table, TableStats};
 use serde::ser::{Serialize, SerializeStruct, Serializer};
 use serde_json::Value;
 
@@ -41,14 +41,11 @@ pub fn override_name(unit: OverrideUnit) -> String {
 
 /// A running limiter, seen under one loaded configuration.
 pub trait Instance {
-    /// The memory of its counter tables.
-    type Mem: Mem;
-
     /// The active rules.
     fn rules(&self) -> &RuleTable;
 
     /// The state of a rule. The indices after the last rule are those of [`Instance::overrides`].
-    fn rule_state(&self, index: usize) -> RuleState<'_, Self::Mem>;
+    fn rule_state(&self, index: usize) -> RuleState<'_>;
 
     /// When a rule last matched a request at this member, in seconds since 1970.
     fn last_match_s(&self, _index: usize) -> Option<u64> {
@@ -104,9 +101,9 @@ pub trait Instance {
 
 /// The state of one rule.
 #[derive(Debug)]
-pub struct RuleState<'a, M: Mem> {
+pub struct RuleState<'a> {
     /// The table that holds its counters, and its index there.
-    pub table: Option<(&'a Table<M>, RuleIdx)>,
+    pub table: Option<(&'a Table<RawMem>, RuleIdx)>,
     /// Its reset generation: a number that is hashed into its keys, and that a reset raises.
     pub generation: u32,
     /// Its decisions so far.
@@ -231,7 +228,7 @@ fn in_hits(bound: RuleBound, scale: u64) -> RuleBound {
 /// Its counters have three names. `identity` is the full hash, and `counters()` is its first 64
 /// bits. `counter_name` has 64 bits too, and differs from those only for a token bucket, where it
 /// can be independent of the rate so that a change of rate keeps the counts.
-pub(crate) struct Limit<'a, M: Mem> {
+pub(crate) struct Limit<'a> {
     /// Its position among the rules, which the units of overrides follow.
     pub(crate) index: usize,
     pub(crate) name: Cow<'a, str>,
@@ -242,12 +239,12 @@ pub(crate) struct Limit<'a, M: Mem> {
     pub(crate) counter_name: u64,
     /// `None` for a unit of limit overrides.
     pub(crate) rule: Option<&'a Rule>,
-    pub(crate) state: RuleState<'a, M>,
+    pub(crate) state: RuleState<'a>,
 }
 
-impl<'a, M: Mem> Limit<'a, M> {
+impl<'a> Limit<'a> {
     /// The rule at `index`, or the unit of overrides if `index` is past the last rule.
-    pub(crate) fn at(instance: &'a impl Instance<Mem = M>, index: usize) -> Option<Self> {
+    pub(crate) fn at(instance: &'a dyn Instance, index: usize) -> Option<Self> {
         let rules = instance.rules();
         let rule = rules.rules().get(index);
         let (name, domain, identity) = match rule {
@@ -318,7 +315,7 @@ impl<'a, M: Mem> Limit<'a, M> {
     }
 
     /// The rules in configuration order, then the overrides.
-    pub(crate) fn all(instance: &'a impl Instance<Mem = M>) -> impl Iterator<Item = Self> + Clone {
+    pub(crate) fn all(instance: &'a dyn Instance) -> impl Iterator<Item = Self> + Clone {
         (0..).map_while(move |index| Self::at(instance, index))
     }
 
@@ -351,10 +348,7 @@ impl<'a, M: Mem> Limit<'a, M> {
 
 /// How many of a rule's reservations this member has charged at their real cost, and how many at
 /// their estimate. `None` unless the rule reserves an estimate when it admits a request.
-pub(crate) fn settlements<I: Instance>(
-    instance: &I,
-    limit: &Limit<'_, I::Mem>,
-) -> Option<Settlements> {
+pub(crate) fn settlements(instance: &dyn Instance, limit: &Limit<'_>) -> Option<Settlements> {
     if !instance.rules().reserves(limit.index.try_into().ok()?) {
         return None;
     }

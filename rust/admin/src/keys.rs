@@ -18,7 +18,7 @@ use gabion_rule::denied::Scope;
 use gabion_rule::own_limits::rows::{self, Tally};
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{ClusterTime, Key, Rule, own_limits};
-use gabion_table::Mem;
+use gabion_table::RawMem;
 
 use crate::instance::{Instance, Limit};
 use crate::reply::ListedKey;
@@ -39,11 +39,11 @@ fn is_named(rule: &Rule, name: &str) -> bool {
 ///
 /// With `overrides`, the limits that callers send with their requests are included. They belong to
 /// no one domain, so a query with a domain selects them only by name.
-pub(crate) fn select<'a, I: Instance>(
-    instance: &'a I,
+pub(crate) fn select<'a>(
+    instance: &'a dyn Instance,
     query: &'a Query,
     overrides: bool,
-) -> Result<impl Iterator<Item = Limit<'a, I::Mem>> + Clone, Response> {
+) -> Result<impl Iterator<Item = Limit<'a>> + Clone, Response> {
     let name = query.one("rule")?;
     let domain = query.one("domain")?;
     let selected = Limit::all(instance).filter(move |limit| match limit.rule {
@@ -73,7 +73,7 @@ pub(crate) fn select<'a, I: Instance>(
 ///
 /// `scale` matters only for a token bucket whose keys have different rates; see `plans_of`.
 pub(crate) fn used(
-    limit: &Limit<'_, impl Mem>,
+    limit: &Limit<'_>,
     slots: Option<&Usage>,
     key: Key,
     scale: Option<u32>,
@@ -100,12 +100,12 @@ fn held(slots: Option<&Usage>, row: Key) -> u64 {
 /// Such a rule counts fractions of its burst, called parts. A key's plan sets its *scale*, which is
 /// the number of parts that one hit takes, so a larger plan has a smaller scale. Without a `scale`,
 /// the largest plan that the key has had lately is read.
-pub(crate) fn plans_of<'l, M: Mem>(
-    limit: &Limit<'l, M>,
+pub(crate) fn plans_of<'l>(
+    limit: &Limit<'l>,
     key: Key,
     scale: Option<u32>,
     now: ClusterTime,
-) -> Option<Plans<'l, M>> {
+) -> Option<Plans<'l, RawMem>> {
     let (table, at) = limit.state.table?;
     let rule = limit.rule.filter(|rule| own_limits::is_scaled(rule))?;
     // 0 and `u32::MAX` are no scales: they stand for the rule's own limit and for no limit.
@@ -120,12 +120,7 @@ pub(crate) fn plans_of<'l, M: Mem>(
 }
 
 /// Builds a key's entry in a list, with its present usage and limit from the table.
-pub(crate) fn item<A: Admin>(
-    admin: &A,
-    limit: &Limit<'_, A::Mem>,
-    known: &Known,
-    now_ms: u64,
-) -> ListedKey {
+pub(crate) fn item(admin: &dyn Admin, limit: &Limit<'_>, known: &Known, now_ms: u64) -> ListedKey {
     let quota = Quota::of(limit_of_listed(admin, limit, known)).unwrap_or(Quota::UNLIMITED);
     let age_s = now_ms.saturating_sub(known.denied_ms) / 1_000;
     let slots = admin.slots();

@@ -67,7 +67,7 @@ pub struct Scrape(Vec<Section>);
 impl Scrape {
     /// Reads a limiter, giving up to `rules_max` rules and `peers_max` peers their own series.
     /// Scans table rows, which can take some milliseconds.
-    pub fn of<I: Instance>(instance: &I, rules_max: usize, peers_max: usize) -> Self {
+    pub fn of(instance: &dyn Instance, rules_max: usize, peers_max: usize) -> Self {
         if let Some(events) = instance.events() {
             // The thread that fills the console's chart sleeps while the member is idle, and
             // requests do not wake it. This does, if the counters have grown again.

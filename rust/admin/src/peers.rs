@@ -97,7 +97,7 @@ pub(crate) struct Replies<T> {
 
 /// The hasher of counter keys, which holds the secret. All rules have the same hasher, so this
 /// takes that of the first. `None` for a member that counts nothing.
-pub(crate) fn hasher(admin: &impl Admin) -> Option<KeyHasher> {
+pub(crate) fn hasher(admin: &dyn Admin) -> Option<KeyHasher> {
     let (hasher, _) = admin.locate(Limit::at(admin, 0)?.index)?;
     Some(hasher)
 }
@@ -116,7 +116,7 @@ pub(crate) fn open<T: DeserializeOwned>(hasher: &KeyHasher, sealed: &[u8]) -> Op
 
 impl Inquiry {
     /// The encrypted inquiry. It is empty, which means no inquiry, if this member has no hasher.
-    pub(crate) fn sealed(&self, admin: &impl Admin) -> Vec<u8> {
+    pub(crate) fn sealed(&self, admin: &dyn Admin) -> Vec<u8> {
         let sealed = hasher(admin).and_then(|hasher| seal(&hasher, self));
         sealed.unwrap_or_default()
     }
@@ -124,7 +124,7 @@ impl Inquiry {
 
 impl<T: DeserializeOwned> Replies<T> {
     /// Decodes the replies of a survey. An empty or unreadable reply counts as no answer.
-    pub(crate) fn of(admin: &impl Admin, survey: &Survey) -> Self {
+    pub(crate) fn of(admin: &dyn Admin, survey: &Survey) -> Self {
         let hasher = hasher(admin);
         let mut all = Vec::new();
         let mut gaps = Vec::new();

@@ -40,7 +40,7 @@ struct Fairness {
 }
 
 /// Why `fair_by` may have no effect: the waiting requests have no value for the attribute.
-fn obstacle(instance: &impl Instance, rule: RuleIdx) -> Option<&'static str> {
+fn obstacle(instance: &dyn Instance, rule: RuleIdx) -> Option<&'static str> {
     let history = instance.events()?.history();
     // This returns early unless the waiting requests lack a value (a tenant) for `fair_by`.
     history.missing_tenants(instance.rules(), rule)?;
@@ -49,10 +49,10 @@ fn obstacle(instance: &impl Instance, rule: RuleIdx) -> Option<&'static str> {
 
 impl State {
     /// `None` unless the rule has a queue.
-    pub(crate) fn of<I: Instance>(
-        instance: &I,
+    pub(crate) fn of(
+        instance: &dyn Instance,
         exact: Option<&ExactReport>,
-        limit: &Limit<'_, I::Mem>,
+        limit: &Limit<'_>,
     ) -> Option<State> {
         let rule = RuleIdx::try_from(limit.index).ok()?;
         let queue = instance.rules().queue(rule)?;

@@ -73,12 +73,7 @@ impl Reader {
 }
 
 /// A key's text for a message that is also logged, and so must hold no credential.
-pub(crate) fn loggable_key<A: Admin>(
-    admin: &A,
-    limit: &Limit<'_, A::Mem>,
-    text: &str,
-    key: Key,
-) -> String {
+pub(crate) fn loggable_key(admin: &dyn Admin, limit: &Limit<'_>, text: &str, key: Key) -> String {
     let disclosure = admin.samples().map(|all| Disclosure::of(&all.formatter));
     if disclosure == Some(Disclosure::Shown) {
         return text.to_owned();

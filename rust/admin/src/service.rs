@@ -41,7 +41,10 @@ const HOPS_MAX: usize = 4;
 pub const TOKEN_HEADER: &str = "gabion-token";
 
 /// What the admin API needs from an adapter.
-pub trait Admin: Instance {
+///
+/// The pages take it as `dyn Admin`. Generic pages would be compiled in the adapter, which nginx
+/// optimises for speed, and would enlarge the module.
+pub trait Admin: Instance + Sync {
     /// All metrics, including the adapter's own.
     fn scrape(&self) -> Scrape;
 

@@ -54,12 +54,12 @@ impl<R: Serialize> Serialize for Snapshot<R> {
 
 /// The whole state, plus the fields of the object `extra`. Rules are described as to a reader
 /// without the token.
-pub fn snapshot(instance: &impl Instance, extra: Value) -> impl Serialize + '_ {
+pub fn snapshot(instance: &dyn Instance, extra: Value) -> impl Serialize + '_ {
     snapshot_for(instance, extra, Reader::Anonymous)
 }
 
 pub(crate) fn snapshot_for(
-    instance: &impl Instance,
+    instance: &dyn Instance,
     extra: Value,
     reader: Reader,
 ) -> impl Serialize + '_ {
@@ -117,7 +117,7 @@ pub(crate) fn snapshot_for(
 }
 
 /// One rule with its counts, masked as in [`snapshot`].
-pub fn rule(instance: &impl Instance, index: usize) -> Option<Value> {
+pub fn rule(instance: &dyn Instance, index: usize) -> Option<Value> {
     let exact = ExactReport::of(instance);
     rule_for(instance, exact.as_ref(), index, Reader::Anonymous)
 }
@@ -125,7 +125,7 @@ pub fn rule(instance: &impl Instance, index: usize) -> Option<Value> {
 /// The status of one rule as `reader` may see it. `exact` is the member's report, which callers
 /// read once for all rules.
 pub(crate) fn rule_for(
-    instance: &impl Instance,
+    instance: &dyn Instance,
     exact: Option<&ExactReport>,
     index: usize,
     reader: Reader,
@@ -183,7 +183,7 @@ pub(crate) fn rule_for(
 }
 
 /// How far the cluster may at present exceed a rule's limit; null while gossip reports no bound.
-pub fn bound(instance: &impl Instance, index: usize) -> Value {
+pub fn bound(instance: &dyn Instance, index: usize) -> Value {
     let bound = Limit::at(instance, index).and_then(|limit| limit.state.bound);
     bound.as_ref().map(bound_json).into()
 }
@@ -237,7 +237,7 @@ fn counts(counts: RuleCounts) -> Counts {
 ///
 /// The status is that of [`rule`]. The state of the rules with `pace: exact` has to
 /// be parsed from JSON, so it is read once here, and not once for each rule.
-pub fn rule_statuses(instance: &impl Instance, reader: Reader) -> impl Fn(usize) -> Option<Value> {
+pub fn rule_statuses(instance: &dyn Instance, reader: Reader) -> impl Fn(usize) -> Option<Value> {
     let exact = ExactReport::of(instance);
     move |index| rule_for(instance, exact.as_ref(), index, reader)
 }

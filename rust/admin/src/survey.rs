@@ -68,7 +68,7 @@ pub fn reporter(
 }
 
 /// Stands in for a survey that could not be taken, because gossip is busy or restarting.
-pub fn unanswered(instance: &impl Instance) -> Survey {
+pub fn unanswered(instance: &dyn Instance) -> Survey {
     let peers = instance.summary().gossip.peers;
     let peers = peers.iter().filter_map(|peer| peer.address.parse().ok());
     let gaps = Vec::from_iter(peers.map(|addr| (addr, Gap::NoAnswer)));

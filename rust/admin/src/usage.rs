@@ -43,7 +43,7 @@ const USAGE: &str = "GET /usage?rule=NAME&entry=KEY=VALUE for one key, or ?looku
 
 /// Whether a rule's limit comes from a derived attribute whose input is not among the `given`
 /// entries. The key's limit is then unknown, and the page shows none.
-fn lacks_plan(admin: &impl Admin, rule: &Rule, given: &[Entry<'_>]) -> bool {
+fn lacks_plan(admin: &dyn Admin, rule: &Rule, given: &[Entry<'_>]) -> bool {
     let rules = admin.rules();
     let needed = [
         rule.tiers.as_ref().map(|tiers| tiers.by()),
@@ -62,7 +62,7 @@ fn lacks_plan(admin: &impl Admin, rule: &Rule, given: &[Entry<'_>]) -> bool {
 }
 
 /// The value of the lookup that sets a key's limit.
-fn value_of(admin: &impl Admin, rule: &Rule, given: &[Entry<'_>]) -> Option<String> {
+fn value_of(admin: &dyn Admin, rule: &Rule, given: &[Entry<'_>]) -> Option<String> {
     let names = [
         own_limits::limit_from(rule),
         Some(rule.tiers.as_ref()?.by()),
@@ -80,11 +80,7 @@ fn value_of(admin: &impl Admin, rule: &Rule, given: &[Entry<'_>]) -> Option<Stri
 }
 
 /// A key's hits in the previous period, after refunds.
-fn used_before(
-    limit: &Limit<'_, impl gabion_table::Mem>,
-    key: Key,
-    now: ClusterTime,
-) -> Option<u64> {
+fn used_before(limit: &Limit<'_>, key: Key, now: ClusterTime) -> Option<u64> {
     let (table, at) = limit.state.table?;
     let unit = limit.rule.map_or(1, Rule::unit);
     Some(rows::used(
@@ -95,16 +91,16 @@ fn used_before(
 }
 
 /// Reads usage from the table, for one moment, one period and one reader.
-pub(crate) struct Meters<'a, A> {
-    admin: &'a A,
+pub(crate) struct Meters<'a> {
+    admin: &'a dyn Admin,
     slots: Option<Usage>,
     now: ClusterTime,
     reader: Reader,
     period: Period,
 }
 
-impl<'a, A: Admin> Meters<'a, A> {
-    pub(crate) fn of(admin: &'a A, reader: Reader) -> Self {
+impl<'a> Meters<'a> {
+    pub(crate) fn of(admin: &'a dyn Admin, reader: Reader) -> Self {
         Meters {
             admin,
             slots: admin.slots(),
@@ -116,7 +112,7 @@ impl<'a, A: Admin> Meters<'a, A> {
 
     /// The time until a window ends or a bucket is full again; `None` for a concurrency limit, and
     /// for a period that is over.
-    fn reset_ns(&self, limit: &Limit<'_, A::Mem>, key: Key, scale: Option<u32>) -> Option<u64> {
+    fn reset_ns(&self, limit: &Limit<'_>, key: Key, scale: Option<u32>) -> Option<u64> {
         if self.period == Period::Previous || limit.rule.is_some_and(Rule::is_concurrency) {
             return None;
         }
@@ -136,7 +132,7 @@ impl<'a, A: Admin> Meters<'a, A> {
     }
 
     /// A key's usage in the period. `scale` is what one hit costs under a token bucket with tiers.
-    fn used(&self, limit: &Limit<'_, A::Mem>, key: Key, scale: Option<u32>) -> u64 {
+    fn used(&self, limit: &Limit<'_>, key: Key, scale: Option<u32>) -> u64 {
         let used = match self.period {
             Period::Current => used(limit, self.slots.as_ref(), key, scale, self.now),
             Period::Previous => used_before(limit, key, self.now),
@@ -145,7 +141,7 @@ impl<'a, A: Admin> Meters<'a, A> {
     }
 
     /// A key's usage, without its `value`.
-    pub(crate) fn row(&self, limit: &Limit<'_, A::Mem>, key: Key, given: &[Entry<'_>]) -> KeyUsage {
+    pub(crate) fn row(&self, limit: &Limit<'_>, key: Key, given: &[Entry<'_>]) -> KeyUsage {
         let own = limit_of(self.admin, limit, given);
         let quota = own.and_then(Quota::of);
         let now_ms = self.now.as_millis();
@@ -190,7 +186,7 @@ impl<'a, A: Admin> Meters<'a, A> {
 
     /// The whole key of a counter, if the rule has put a part's `fallback` value in place of a
     /// missing or unknown value. The row then shows another counter than the operator typed.
-    fn fallback_text(&self, counter: &Counter<'_, A::Mem>) -> Option<String> {
+    fn fallback_text(&self, counter: &Counter<'_>) -> Option<String> {
         let limit = &counter.limit;
         let counted = counted_by(
             self.admin.rules(),
@@ -255,7 +251,7 @@ impl<'a, A: Admin> Meters<'a, A> {
 
 /// Answers `GET /usage`, as JSON or as CSV.
 pub(crate) fn page(
-    admin: &impl Admin,
+    admin: &dyn Admin,
     request: &Request,
     reader: Reader,
 ) -> Result<Response, Response> {

@@ -66,7 +66,7 @@ impl From<CommandError> for Response {
 }
 
 /// Carries out a POST. This member's decisions see the change when the future completes.
-pub async fn write(admin: &impl Admin, controller: Controller<'_>, request: &Request) -> Response {
+pub async fn write(admin: &dyn Admin, controller: Controller<'_>, request: &Request) -> Response {
     let done = match request.route(Method::Post) {
         Some(Route::Reset) => reset::reset(admin, controller, request).await,
         Some(Route::Ban) => give(admin, controller, Kind::Ban, request).await,
@@ -79,7 +79,7 @@ pub async fn write(admin: &impl Admin, controller: Controller<'_>, request: &Req
 
 /// Gives or lifts a ban or an exemption, for a client's network or for one key.
 async fn give(
-    admin: &impl Admin,
+    admin: &dyn Admin,
     controller: Controller<'_>,
     kind: Kind,
     request: &Request,
@@ -99,7 +99,7 @@ async fn give(
 }
 
 async fn set_flag(
-    admin: &impl Admin,
+    admin: &dyn Admin,
     controller: Controller<'_>,
     request: &Request,
 ) -> Result<Response, Response> {

@@ -81,7 +81,7 @@ impl Adapter for Member {
 
     /// The metrics page: the shared metrics, with a bounded number of series for rules and for
     /// peers, and then gabiond's own.
-    fn scrape(self: &Arc<Self>, view: &impl Instance) -> Scrape {
+    fn scrape(self: &Arc<Self>, view: &dyn Instance) -> Scrape {
         let member = Arc::clone(self);
         Scrape::of(view, member.observe().rule_series, PEER_SERIES_MAX)
             .with(move |page| metrics::write(&member, page))

@@ -26,7 +26,7 @@ use gabion_observe::events::Events;
 use gabion_observe::masking::has_credential_variable;
 use gabion_rule::network::Network;
 use gabion_rule::{ControlCommand, KeyHasher, RuleIdx};
-use gabion_table::{Mem, RawMem};
+use gabion_table::RawMem;
 use serde_json::{Value, json};
 
 use crate::admin::report::{Member, View};
@@ -86,7 +86,7 @@ pub(crate) fn has_secret_key(bound: &Bound) -> bool {
 
 impl Site {
     /// A view of its current state.
-    pub(crate) fn view(&self) -> View<'_, RawMem> {
+    pub(crate) fn view(&self) -> View<'_> {
         View {
             settings: &self.settings,
             catalog: &self.catalog,
@@ -97,7 +97,7 @@ impl Site {
         }
     }
 
-    pub(crate) fn member<'a>(&'a self, view: &'a View<'a, RawMem>) -> Member<'a, RawMem> {
+    pub(crate) fn member<'a>(&'a self, view: &'a View<'a>) -> Member<'a> {
         Member::new(view, self.hasher.as_ref(), self.shared.as_deref())
     }
 
@@ -256,7 +256,7 @@ impl Store for Site {
     }
 }
 
-impl<M: Mem> Admin for Member<'_, M> {
+impl Admin for Member<'_> {
     fn program(&self) -> &'static str {
         "nginx"
     }

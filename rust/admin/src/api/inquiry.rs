@@ -18,7 +18,7 @@ use crate::service::Admin;
 /// Both messages are encrypted (*sealed*) under the secret of `hasher`. An inquiry cannot be read
 /// if the peer has another secret, or if this release does not know that kind of inquiry.
 pub fn respond(
-    admin: &impl Admin,
+    admin: &dyn Admin,
     hasher: &KeyHasher,
     private: &BTreeSet<String>,
     inquiry: &[u8],
@@ -59,7 +59,7 @@ pub fn respond(
 ///
 /// The list of networks is halved first, and then the warnings and errors are dropped one by one.
 /// The worst of those and the busiest network are sent even if they exceed the room.
-fn report(admin: &impl Admin, health: Health, room: usize) -> Report {
+fn report(admin: &dyn Admin, health: Health, room: usize) -> Report {
     let mut report = Report {
         health,
         networks: networks::own(admin),

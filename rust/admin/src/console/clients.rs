@@ -27,7 +27,7 @@ pub(super) struct Held {
 pub(super) struct Clients(Vec<Held>);
 
 impl Clients {
-    pub(super) fn of(admin: &impl Admin, reader: Reader) -> Self {
+    pub(super) fn of(admin: &dyn Admin, reader: Reader) -> Self {
         let mut all = Vec::new();
         for kind in [Kind::Ban, Kind::Exemption] {
             for client in listed(admin, kind, reader) {

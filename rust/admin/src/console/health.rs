@@ -27,7 +27,6 @@ use gabion_pipeline::activity::UNMATCHED_MIN;
 use gabion_rule::manual::Topic;
 use gabion_rule::{Mode, queue};
 use gabion_support::prose::{NAMES_SHOWN, listed};
-use gabion_table::Mem;
 use serde_json::{Value, json};
 
 use crate::exact::{ExactReport, Exactness};
@@ -58,7 +57,7 @@ struct Findings {
 ///
 /// `flag` means that the rule's feature flag was off, and `absent` that the request lacked a value
 /// for the rule's key. `only_if` and `except_if` are the rule's conditions.
-fn skipped(limit: &Limit<'_, impl Mem>, reason: &str) -> Option<u64> {
+fn skipped(limit: &Limit<'_>, reason: &str) -> Option<u64> {
     left_out(&limit.state.counts, reason)
 }
 
@@ -78,7 +77,7 @@ impl Mismatches<'_> {
 
 impl Findings {
     /// Checks this member's rules, its last reload, its state file and the peers' clocks.
-    fn of_member(&mut self, instance: &impl Instance, summary: &Summary, gossip: &GossipStatus) {
+    fn of_member(&mut self, instance: &dyn Instance, summary: &Summary, gossip: &GossipStatus) {
         if instance.rules().rules().is_empty() {
             let text = "there are no rules, so nothing is limited; add one to the configuration";
             self.errors.push(text.to_owned());
@@ -124,7 +123,7 @@ impl Findings {
     }
 
     /// Warns if the policy names a receiver for events, and their delivery is failing.
-    fn of_events(&mut self, instance: &impl Instance) {
+    fn of_events(&mut self, instance: &dyn Instance) {
         let receiver = instance.rules().receiver();
         let failure = instance.events().and_then(Events::failure);
         let (Some(receiver), Some(failure)) = (receiver, failure) else {
@@ -141,7 +140,7 @@ impl Findings {
     }
 
     /// Runs the checks whose results a member both shows and reports to its peers.
-    fn of_own(&mut self, instance: &impl Instance, summary: &Summary, gossip: &GossipStatus) {
+    fn of_own(&mut self, instance: &dyn Instance, summary: &Summary, gossip: &GossipStatus) {
         self.of_member(instance, summary, gossip);
         self.of_lookups(&gabion_lists::statuses(instance.rules(), gossip));
         self.of_unmatched(instance, summary);
@@ -215,7 +214,7 @@ impl Findings {
     /// different rule. If the peer also has rules that this member lacks, it may have such a
     /// variant (`split`), which is a warning. Otherwise the peer just lacks the rule (`missing`),
     /// which is a note.
-    fn of_unshared(&mut self, instance: &impl Instance, gossip: &GossipStatus, survey: &Survey) {
+    fn of_unshared(&mut self, instance: &dyn Instance, gossip: &GossipStatus, survey: &Survey) {
         let with_others = peers_with_other_rules(gossip);
         let names = Limit::all(instance).filter(|limit| limit.rule.is_some());
         let names = BTreeMap::from_iter(names.map(|limit| (limit.counter_name, limit.name)));
@@ -308,7 +307,7 @@ impl Findings {
     /// A rule is left out if it is disabled, or if its flag has skipped requests. It is `keyless`
     /// if many requests lacked its key. It is `suspect` if many requests matched no rule at all,
     /// since those may have been meant for it. Otherwise it is just `waiting` for traffic.
-    fn of_unmatched<I: Instance>(&mut self, instance: &I, summary: &Summary) {
+    fn of_unmatched(&mut self, instance: &dyn Instance, summary: &Summary) {
         let now = instance.now();
         let unmatched = Limit::all(instance).filter(|limit| {
             limit.rule.is_some_and(|rule| rule.mode != Mode::Disabled)
@@ -345,7 +344,7 @@ impl Findings {
     }
 
     /// Warns of queues with `fair_by` whose waiting requests have no value for that attribute.
-    fn of_queues(&mut self, instance: &impl Instance) {
+    fn of_queues(&mut self, instance: &dyn Instance) {
         let Some(events) = instance.events() else {
             return;
         };
@@ -356,7 +355,7 @@ impl Findings {
     }
 
     /// Warns if networks are banned or exempt, but requests lack the address to compare.
-    fn of_clients(&mut self, instance: &impl Instance) {
+    fn of_clients(&mut self, instance: &dyn Instance) {
         let keys = Limit::all(instance).find_map(|limit| limit.denied_keys());
         let (Some(keys), Some(events)) = (keys, instance.events()) else {
             return;
@@ -381,7 +380,7 @@ impl Findings {
 
     /// Notes the rules that have had no request lately. This is only a note, because a proxy that
     /// has stopped sending a rule's descriptor cannot be told from a lack of traffic.
-    fn of_idle(&mut self, instance: &impl Instance) {
+    fn of_idle(&mut self, instance: &dyn Instance) {
         let now_s = instance.now().as_secs();
         let idle = Limit::all(instance).filter(|limit| {
             let last_match_s = instance.last_match_s(limit.index);
@@ -396,7 +395,7 @@ impl Findings {
 
     /// Warns of rules that should be decided by one member for each key, but are not at present. A
     /// rule that is only `starting` is left out.
-    fn of_exact(&mut self, instance: &impl Instance) {
+    fn of_exact(&mut self, instance: &dyn Instance) {
         let exact = ExactReport::of(instance);
         let inexact = Limit::all(instance).filter(|limit| {
             let reason = Exactness::of(instance.rules(), exact.as_ref(), limit.index)
@@ -414,7 +413,7 @@ impl Findings {
 
 /// The verdict on the cluster, from this member's state and the peers' `replies`.
 pub(super) fn findings(
-    instance: &impl Instance,
+    instance: &dyn Instance,
     summary: &Summary,
     gossip: &GossipStatus,
     survey: &Survey,
@@ -433,7 +432,7 @@ pub(super) fn findings(
 }
 
 /// What this member reports to a peer whose console is open.
-pub(crate) fn own(instance: &impl Instance) -> Health {
+pub(crate) fn own(instance: &dyn Instance) -> Health {
     let summary = instance.summary();
     let gossip = &summary.gossip;
     let mut all = Findings::default();

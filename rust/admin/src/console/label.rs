@@ -30,12 +30,7 @@ pub(super) struct Label {
 
 impl Label {
     /// The label of the key `known` under the rule `limit`.
-    pub(super) fn of<A: Admin>(
-        admin: &A,
-        limit: &Limit<'_, A::Mem>,
-        known: &Known,
-        reader: Reader,
-    ) -> Self {
+    pub(super) fn of(admin: &dyn Admin, limit: &Limit<'_>, known: &Known, reader: Reader) -> Self {
         let text = known.stored_text();
         // Other keys may have the same empty or shortened text, so its hash would merge them. A
         // reader without the token learns nothing but ids.
@@ -52,7 +47,7 @@ impl Label {
 }
 
 /// The plan that follows from a key's text.
-fn plan_of<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, text: &str) -> Option<String> {
+fn plan_of(admin: &dyn Admin, limit: &Limit<'_>, text: &str) -> Option<String> {
     let rules = admin.rules();
     let rule = limit.rule?;
     let tiers = rule.tiers.as_ref()?;

@@ -64,9 +64,9 @@ pub(super) struct Row {
 
 impl Row {
     /// The row of the key `known` under the rule `limit`.
-    pub(super) fn of<A: Admin>(
-        admin: &A,
-        limit: &Limit<'_, A::Mem>,
+    pub(super) fn of(
+        admin: &dyn Admin,
+        limit: &Limit<'_>,
         known: &Known,
         listed: &Listed,
         reader: Reader,
@@ -110,7 +110,7 @@ struct RuleKey {
 }
 
 /// The keys with the most hits at all members together.
-fn busiest<A: Admin>(admin: &A, limits: &[Limit<'_, A::Mem>], survey: &Survey) -> Vec<RuleKey> {
+fn busiest(admin: &dyn Admin, limits: &[Limit<'_>], survey: &Survey) -> Vec<RuleKey> {
     // A reset raises a rule's *generation*. Samples of another generation are about counters that
     // are not in use here, so they are left out, like those of rules that are not in `limits`.
     let current: BTreeSet<_> = limits
@@ -173,9 +173,9 @@ fn first<T, W: Ord + Copy>(mut weighed: Vec<(T, W)>, count: usize) -> Vec<T> {
 /// Keys are ranked by hash first. `listed` then forgets all keys but the chosen, so that only their
 /// texts are decrypted. A rule's *scope* identifies its counters since their last reset. Records
 /// outlast reloads, so a recorded ban counts only if the rule may still ban.
-pub(super) fn of<A: Admin>(
-    admin: &A,
-    limits: &[Limit<'_, A::Mem>],
+pub(super) fn of(
+    admin: &dyn Admin,
+    limits: &[Limit<'_>],
     survey: &Survey,
     reader: Reader,
 ) -> Value {

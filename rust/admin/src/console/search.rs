@@ -9,7 +9,6 @@
 //! have a known text, since the counter table holds hashes.
 
 use gabion_rule::network::Network;
-use gabion_table::Mem;
 use serde_json::{Value, json};
 
 use super::clients::Clients;
@@ -36,27 +35,27 @@ fn has_entry(key: &str, sought: &[u8]) -> bool {
 }
 
 /// A counter that the search has found.
-struct Found<'a, M: Mem> {
-    counter: Counter<'a, M>,
+struct Found<'a> {
+    counter: Counter<'a>,
     /// Whether its rule has counted or listed the key, rather than only being able to.
     is_known: bool,
 }
 
 /// What one search reads once, and uses for every rule.
-struct Search<'a, A> {
-    admin: &'a A,
+struct Search<'a> {
+    admin: &'a dyn Admin,
     /// The records of denials, bans and exemptions.
     listed: Listed,
     /// Reads a key's usage, limit and reset time, as the `/usage` page does.
-    meters: Meters<'a, A>,
+    meters: Meters<'a>,
     /// Who is asking, which decides how much of each key is masked.
     reader: Reader,
 }
 
-impl<'a, A: Admin> Search<'a, A> {
+impl<'a> Search<'a> {
     /// The target's counter under the rule with this index; `None` if the rule cannot have such a
     /// key.
-    fn find(&self, target: Target<'_>, rule: usize) -> Option<Found<'a, A::Mem>> {
+    fn find(&self, target: Target<'_>, rule: usize) -> Option<Found<'a>> {
         let limit = Limit::at(self.admin, rule)?;
         // `false`: every rule is tried, so a bare id matches only where it is listed or counted.
         let counter = target.counter(self.admin, &self.listed, limit, false)?;
@@ -66,7 +65,7 @@ impl<'a, A: Admin> Search<'a, A> {
 
     /// The counter of one rule that `text` names. Failing that, if the rule's key has several
     /// entries, the counters of the listed keys that have `text` as one entry or value.
-    fn under(&self, limit: &Limit<'_, A::Mem>, text: &[u8]) -> Vec<Found<'a, A::Mem>> {
+    fn under(&self, limit: &Limit<'_>, text: &[u8]) -> Vec<Found<'a>> {
         // A value can itself contain `=`. So a text that does not fit the rule as `name=value` is
         // tried as a bare value, but only for a key that is in use.
         let whole = self.find(Target::of_text(text), limit.index).or_else(|| {
@@ -87,7 +86,7 @@ impl<'a, A: Admin> Search<'a, A> {
 
     /// The counters in use whose keys the policy derives from `text`. For example, a lookup can map
     /// an API key to the organisation that a rule counts.
-    fn derived(&self, text: &[u8]) -> Vec<Found<'a, A::Mem>> {
+    fn derived(&self, text: &[u8]) -> Vec<Found<'a>> {
         let rules = self.admin.rules();
         let mut all = Vec::new();
         for rule in 0..rules.rules().len() {
@@ -99,7 +98,7 @@ impl<'a, A: Admin> Search<'a, A> {
     }
 
     /// The JSON of one result, with its present usage.
-    fn row(&self, found: &Found<'_, A::Mem>) -> Value {
+    fn row(&self, found: &Found<'_>) -> Value {
         let Counter { limit, key, .. } = &found.counter;
         let mut all = self.listed.keys(self.admin, limit).into_iter();
         let known = all.find(|known| known.key == *key).unwrap_or_else(|| {
@@ -135,7 +134,7 @@ impl<'a, A: Admin> Search<'a, A> {
 /// the reader may use that. Rules without descriptors have no key to search for. A reader without
 /// the token gets neither the listed network nor the operator's reason.
 pub(crate) fn page(
-    admin: &impl Admin,
+    admin: &dyn Admin,
     request: &Request,
     reader: Reader,
 ) -> Result<Response, Response> {

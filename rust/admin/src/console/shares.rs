@@ -9,7 +9,6 @@ use std::time::Instant;
 
 use gabion_rule::own_limits::{self, OwnLimit};
 use gabion_rule::{ClusterTime, Key, Rule};
-use gabion_table::Mem;
 use gabion_table::in_flight::Slots as _;
 use serde_json::{Value, json};
 
@@ -49,9 +48,9 @@ impl Histogram {
     ///
     /// Replicated counts only grow, so a key's refunds are counted in a second row. `refunded` maps
     /// such a row back to its key, and `REFUND_MARK` is a row that says that the rule has refunds.
-    fn add_counters<M: Mem>(
+    fn add_counters(
         &mut self,
-        limit: &Limit<'_, M>,
+        limit: &Limit<'_>,
         rule: &Rule,
         slots: Option<&Usage>,
         now: ClusterTime,
@@ -92,7 +91,7 @@ impl Histogram {
 
     /// Adds a key of a window rule with tiers. A key that is unlimited, or limited to 0, has no
     /// share.
-    fn add_tiered(&mut self, limit: &Limit<'_, impl Mem>, rule: &Rule, key: Key, used: u64) {
+    fn add_tiered(&mut self, limit: &Limit<'_>, rule: &Rule, key: Key, used: u64) {
         // A row does not store its limit. The limit is known only if this member has charged the
         // key lately, or has a record of its denial.
         let charged = limit.denied_keys().and_then(|all| all.limit_of(key));
@@ -128,7 +127,7 @@ fn kind_of(rule: &Rule) -> &'static str {
 }
 
 /// Answers with the histogram of the first rule that the query selects.
-pub(crate) fn page(admin: &impl Admin, request: &Request) -> Result<Response, Response> {
+pub(crate) fn page(admin: &dyn Admin, request: &Request) -> Result<Response, Response> {
     let started = Instant::now();
     let query = Query::parse(request, &["rule", "domain"], "rule=NAME&domain=D")?;
     let limit = select(admin, &query, false)?.next();

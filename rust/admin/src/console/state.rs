@@ -29,7 +29,7 @@ use crate::survey::{Survey, coverage};
 /// a rate and a mean time. The total is 0 where no time applies. `charged` is for a rule that
 /// charges after the response. `settled` and `estimated` count the reservations that were charged
 /// at their real cost and at their estimate.
-fn extras<A: Admin>(admin: &A, exact: Option<&ExactReport>, limit: &Limit<'_, A::Mem>) -> Value {
+fn extras(admin: &dyn Admin, exact: Option<&ExactReport>, limit: &Limit<'_>) -> Value {
     let mut extras = Value::Null;
     if let (Some(events), Ok(index)) = (admin.events(), RuleIdx::try_from(limit.index)) {
         let (count, total_ms) = events.history().rules.delays(rule_id(admin.rules(), index));
@@ -54,10 +54,10 @@ fn extras<A: Admin>(admin: &A, exact: Option<&ExactReport>, limit: &Limit<'_, A:
 
 /// One rule's row, as an array without field names, since there can be thousands. `None` for a
 /// limit that callers send with their requests.
-fn rule<A: Admin>(
-    admin: &A,
+fn rule(
+    admin: &dyn Admin,
     exact: Option<&ExactReport>,
-    limit: &Limit<'_, A::Mem>,
+    limit: &Limit<'_>,
     reader: Reader,
 ) -> Option<Value> {
     let rule = limit.rule?;
@@ -89,7 +89,7 @@ fn rule<A: Admin>(
 
 /// Answers the route. The query's `rule` and `domain` narrow only the lists of keys.
 pub(crate) fn page(
-    admin: &impl Admin,
+    admin: &dyn Admin,
     request: &Request,
     survey: &Survey,
     reader: Reader,

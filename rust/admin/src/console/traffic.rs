@@ -18,7 +18,7 @@ use crate::service::{Admin, Request, Response};
 use crate::survey::Survey;
 
 /// The range, last step and rule that a request asks for, if it is answered now.
-pub(crate) fn span(admin: &impl Admin, request: &Request) -> Result<Span, Response> {
+pub(crate) fn span(admin: &dyn Admin, request: &Request) -> Result<Span, Response> {
     let usage = "only range=5m|1h|1d, rule= and domain=";
     let query = Query::parse(request, &["range", "rule", "domain"], usage)?;
     let range: Range = serde_json::from_value(query.one("range")?.unwrap_or("5m").into())
@@ -62,7 +62,7 @@ fn member(address: Option<String>, part: &Traffic) -> Value {
 }
 
 pub(crate) fn page(
-    admin: &impl Admin,
+    admin: &dyn Admin,
     request: &Request,
     survey: &Survey,
 ) -> Result<Response, Response> {

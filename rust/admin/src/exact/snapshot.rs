@@ -61,7 +61,7 @@ pub(crate) struct LimiterReport {
 
 impl ExactReport {
     /// Reads [`Instance::exact`]; `None` unless the member asks owners. Call it once for a page.
-    pub(crate) fn of(instance: &impl Instance) -> Option<Self> {
+    pub(crate) fn of(instance: &dyn Instance) -> Option<Self> {
         let json = instance.exact();
         (!json.is_null()).then(|| read_leniently(json))
     }

@@ -32,7 +32,7 @@ pub(crate) struct Clients<'a> {
 
 impl<'a> Clients<'a> {
     /// `None` without rules, since the networks are reached through a rule's table.
-    pub(crate) fn of(admin: &'a impl Admin) -> Option<Self> {
+    pub(crate) fn of(admin: &'a dyn Admin) -> Option<Self> {
         Limit::all(admin).find_map(|limit| {
             let (hasher, _) = admin.locate(limit.index)?;
             Some(Clients {
@@ -84,7 +84,7 @@ impl<'a> Clients<'a> {
 }
 
 /// The banned or the exempt networks, newest first.
-pub(crate) fn listed(admin: &impl Admin, kind: Kind, reader: Reader) -> Vec<ListedClient> {
+pub(crate) fn listed(admin: &dyn Admin, kind: Kind, reader: Reader) -> Vec<ListedClient> {
     let Some(clients) = Clients::of(admin) else {
         return Vec::new();
     };
@@ -96,7 +96,7 @@ pub(crate) fn listed(admin: &impl Admin, kind: Kind, reader: Reader) -> Vec<List
 }
 
 /// The ban or the exemption that holds for an address.
-pub(crate) fn holding(admin: &impl Admin, address: IpAddr, reader: Reader) -> Option<HeldClient> {
+pub(crate) fn holding(admin: &dyn Admin, address: IpAddr, reader: Reader) -> Option<HeldClient> {
     let clients = Clients::of(admin)?;
     // This is the search that requests use. It gives only a kind and a prefix length, so the full
     // record is then looked up.
@@ -116,7 +116,7 @@ pub(crate) fn holding(admin: &impl Admin, address: IpAddr, reader: Reader) -> Op
 }
 
 /// A banned network that covers or lies within the first address or network among a key's entries.
-pub(crate) fn ban_around(admin: &impl Admin, entries: &Descriptor) -> Option<String> {
+pub(crate) fn ban_around(admin: &dyn Admin, entries: &Descriptor) -> Option<String> {
     let network = entries.iter().find_map(|(_, value)| network_in(value))?;
     let held = holding(admin, network.first(), Reader::Trusted);
     if let Some(held) = held.filter(|held| held.state == state_of(Kind::Ban)) {
@@ -132,7 +132,7 @@ pub(crate) fn ban_around(admin: &impl Admin, entries: &Descriptor) -> Option<Str
 }
 
 /// Says that the client of a key whose own ban has ended is still denied, if it is.
-pub(crate) fn remaining_ban(admin: &impl Admin, entries: &Descriptor) -> Option<String> {
+pub(crate) fn remaining_ban(admin: &dyn Admin, entries: &Descriptor) -> Option<String> {
     let network = ban_around(admin, entries)?;
     Some(format!("; but the client {network} is still banned"))
 }

@@ -15,7 +15,6 @@ use gabion_rule::attributes::given::{excludes, with_given};
 use gabion_rule::{
     Aside, Context, Dropped, FlagIdx, FlagStates, Matching, Mode, Rule, RuleIdx, Scan,
 };
-use gabion_table::Mem;
 
 use super::target::{Counter, borrowed};
 use crate::instance::Limit;
@@ -30,9 +29,9 @@ pub(crate) fn counts_while_exempt(rule: &Rule) -> bool {
 }
 
 /// Why a ban would stop no request; `None` if it would. Without `entries`, only the rule is judged.
-pub(crate) fn why_ban_is_idle<A: Admin>(
-    admin: &A,
-    limit: &Limit<'_, A::Mem>,
+pub(crate) fn why_ban_is_idle(
+    admin: &dyn Admin,
+    limit: &Limit<'_>,
     entries: &Descriptor,
 ) -> Option<String> {
     let why = match limit.rule?.mode {
@@ -61,11 +60,7 @@ fn lacks_value(rule: &Rule, entries: &Descriptor) -> bool {
 
 /// Whether the rule's conditions leave out every request with these entries. `None` if that cannot
 /// be judged, as when a value is given by its id (a hash) and not by its text.
-fn is_excluded<A: Admin>(
-    admin: &A,
-    limit: &Limit<'_, A::Mem>,
-    entries: &Descriptor,
-) -> Option<bool> {
+fn is_excluded(admin: &dyn Admin, limit: &Limit<'_>, entries: &Descriptor) -> Option<bool> {
     if entries.is_empty() || entries.iter().any(|(_, value)| id_in(value).is_some()) {
         return None;
     }
@@ -93,11 +88,7 @@ fn is_excluded<A: Admin>(
 
 /// Why a request with just these entries skips the rule, if the cause is a feature flag or a rule
 /// that takes precedence. It repeats the pipeline's selection of rules for such a request.
-fn why_skipped<A: Admin>(
-    admin: &A,
-    limit: &Limit<'_, A::Mem>,
-    entries: &Descriptor,
-) -> Option<String> {
+fn why_skipped(admin: &dyn Admin, limit: &Limit<'_>, entries: &Descriptor) -> Option<String> {
     let rules = admin.rules();
     let rule = limit.rule?;
     let index = RuleIdx::try_from(limit.index).ok()?;
@@ -163,14 +154,14 @@ fn is_network(value: &[u8]) -> bool {
     value.contains(&b'/') && !value.starts_with(b"/")
 }
 
-impl<M: Mem> Counter<'_, M> {
+impl Counter<'_> {
     /// See [`why_ban_is_idle`].
-    pub(crate) fn why_ban_is_idle(&self, admin: &impl Admin<Mem = M>) -> Option<String> {
+    pub(crate) fn why_ban_is_idle(&self, admin: &dyn Admin) -> Option<String> {
         why_ban_is_idle(admin, &self.limit, &self.entries)
     }
 
     /// See [`why_skipped`].
-    pub(crate) fn why_skipped(&self, admin: &impl Admin<Mem = M>) -> Option<String> {
+    pub(crate) fn why_skipped(&self, admin: &dyn Admin) -> Option<String> {
         why_skipped(admin, &self.limit, &self.entries)
     }
 }

@@ -169,7 +169,7 @@ pub(crate) struct Listed {
 
 impl Listed {
     /// Scans the table, which can take some milliseconds.
-    pub(crate) fn of(instance: &impl Instance) -> Self {
+    pub(crate) fn of(instance: &dyn Instance) -> Self {
         let mut listed = Listed::empty(instance);
         let Some(keys) = Limit::all(instance).find_map(|limit| limit.denied_keys()) else {
             return listed;
@@ -188,7 +188,7 @@ impl Listed {
     }
 
     /// Lists nothing, and costs nothing.
-    pub(crate) fn empty(instance: &impl Instance) -> Self {
+    pub(crate) fn empty(instance: &dyn Instance) -> Self {
         Listed {
             by_scope: BTreeMap::new(),
             manual: BTreeMap::new(),
@@ -239,7 +239,7 @@ impl Listed {
     }
 
     /// The keys of one rule, busiest first.
-    pub(crate) fn keys<A: Admin>(&self, admin: &A, limit: &Limit<'_, A::Mem>) -> Vec<Known> {
+    pub(crate) fn keys(&self, admin: &dyn Admin, limit: &Limit<'_>) -> Vec<Known> {
         let mut all = Vec::from_iter(self.gather(admin, limit).into_values());
         // Texts are masked before sorting, since their order would reveal something of the hidden
         // text.
@@ -257,7 +257,7 @@ impl Listed {
     }
 
     /// Merges what samples, denials, commands and peers tell of one rule's keys.
-    fn gather<A: Admin>(&self, admin: &A, limit: &Limit<'_, A::Mem>) -> BTreeMap<Key, Known> {
+    fn gather(&self, admin: &dyn Admin, limit: &Limit<'_>) -> BTreeMap<Key, Known> {
         let mut all = sampled(admin, limit);
         let hasher = admin.locate(limit.index).map(|(hasher, _)| hasher);
         let hasher = hasher.as_ref();
@@ -304,7 +304,7 @@ impl Listed {
 }
 
 /// A rule's busiest keys at this member.
-fn sampled<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>) -> BTreeMap<Key, Known> {
+fn sampled(admin: &dyn Admin, limit: &Limit<'_>) -> BTreeMap<Key, Known> {
     let mut all = BTreeMap::new();
     let Some(sketches) = admin.samples().and_then(|samples| samples.keys.as_ref()) else {
         return all;

@@ -29,9 +29,9 @@ use crate::service::Admin;
 use crate::service::query::parse_descriptor;
 
 /// The limit of a request with these attributes; `None` if that is not known.
-pub(crate) fn limit_of<A: Admin>(
-    admin: &A,
-    limit: &Limit<'_, A::Mem>,
+pub(crate) fn limit_of(
+    admin: &dyn Admin,
+    limit: &Limit<'_>,
     given: &[Entry<'_>],
 ) -> Option<OwnLimit> {
     let rules = admin.rules();
@@ -89,11 +89,7 @@ fn plain(hits: u32) -> OwnLimit {
 }
 
 /// The limit to show for a key in a list, chosen as the module comment describes.
-pub(crate) fn limit_of_listed<A: Admin>(
-    admin: &A,
-    limit: &Limit<'_, A::Mem>,
-    known: &Known,
-) -> OwnLimit {
+pub(crate) fn limit_of_listed(admin: &dyn Admin, limit: &Limit<'_>, known: &Known) -> OwnLimit {
     let last_charged = limit.denied_keys().and_then(|all| all.limit_of(known.key));
     let Some(rule) = limit.rule else {
         // This is a limit override: the caller sends the limit with each request.
@@ -129,11 +125,7 @@ pub(crate) fn limit_of_listed<A: Admin>(
 }
 
 /// The limit of a key under a rule with tiers, if its plan follows from its text.
-fn limit_by_text<A: Admin>(
-    admin: &A,
-    limit: &Limit<'_, A::Mem>,
-    known: &Known,
-) -> Option<OwnLimit> {
+fn limit_by_text(admin: &dyn Admin, limit: &Limit<'_>, known: &Known) -> Option<OwnLimit> {
     let rule = limit.rule?;
     let rules = admin.rules();
     let tiers = rule.tiers.as_ref()?;
@@ -183,7 +175,7 @@ fn recorded_limit(rule: &Rule, known: &Known) -> OwnLimit {
 /// can tell which plan was the last. A plan whose marker is more than a 64th of the burst behind
 /// the highest has been left. The latest plan is the smallest of the others, which is the plan with
 /// the largest scale. spec: bkt-16
-fn latest_scale<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, key: Key) -> Option<u32> {
+fn latest_scale(admin: &dyn Admin, limit: &Limit<'_>, key: Key) -> Option<u32> {
     let (table, at) = limit.state.table?;
     let mut plans = Vec::new();
     table.each_plan(at, key, admin.now(), &mut |plan, marked| {

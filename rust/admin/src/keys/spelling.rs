@@ -30,7 +30,7 @@ impl KeyForm {
     ///
     /// `Any` means that nothing is known. `is_always` says that every request has an address there,
     /// so that any other value is a mistake.
-    fn of<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, name: &[u8]) -> KeyForm {
+    fn of(admin: &dyn Admin, limit: &Limit<'_>, name: &[u8]) -> KeyForm {
         let Some(rule) = limit.rule else {
             return KeyForm::Any;
         };
@@ -132,11 +132,7 @@ fn malformed_address(value: &str) -> Option<String> {
 }
 
 /// The entries as a request would have them. A value that ends in an id (a key's hash) is kept.
-pub(crate) fn usual<A: Admin>(
-    admin: &A,
-    limit: &Limit<'_, A::Mem>,
-    entries: &Descriptor,
-) -> Descriptor {
+pub(crate) fn usual(admin: &dyn Admin, limit: &Limit<'_>, entries: &Descriptor) -> Descriptor {
     let mut entries = entries.clone();
     for (name, value) in &mut entries {
         if id_in(value).is_none() {
@@ -148,12 +144,7 @@ pub(crate) fn usual<A: Admin>(
 
 /// Reports a value that no request can have, because the attribute `name` comes from a lookup table
 /// and no entry of that table has the value.
-fn not_in_lookup<A: Admin>(
-    admin: &A,
-    limit: &Limit<'_, A::Mem>,
-    name: &[u8],
-    value: &str,
-) -> Option<String> {
+fn not_in_lookup(admin: &dyn Admin, limit: &Limit<'_>, name: &[u8], value: &str) -> Option<String> {
     if limit.rule?.matching != Matching::Request {
         return None;
     }
@@ -170,9 +161,9 @@ fn not_in_lookup<A: Admin>(
 }
 
 /// Why no request can have these entries, which [`usual`] gave; `None` if one can.
-pub(crate) fn mistake<A: Admin>(
-    admin: &A,
-    limit: &Limit<'_, A::Mem>,
+pub(crate) fn mistake(
+    admin: &dyn Admin,
+    limit: &Limit<'_>,
     entries: &Descriptor,
 ) -> Option<String> {
     entries

@@ -26,7 +26,7 @@ use gabion_rule::manual::Kind;
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{Key, KeyHasher, Matching, OverrideUnit, Rule, RuleIdx, RuleTable, ValuePattern};
 use gabion_table::denied::Entry;
-use gabion_table::{Mem, Table};
+use gabion_table::{RawMem, Table};
 
 use super::known::{Known, Listed, find, may_be_literal};
 use super::shared_key::{generalised, is_shared};
@@ -76,10 +76,10 @@ impl Keys {
 }
 
 /// One rule's counter of the target's key.
-pub(crate) struct Counter<'a, M: Mem> {
-    pub(crate) limit: Limit<'a, M>,
+pub(crate) struct Counter<'a> {
+    pub(crate) limit: Limit<'a>,
     /// The table that holds the counter, and the rule's index there.
-    pub(crate) table: (&'a Table<M>, RuleIdx),
+    pub(crate) table: (&'a Table<RawMem>, RuleIdx),
     pub(crate) hasher: KeyHasher,
     /// The rule's index in the driver, which is the thread that runs gossip.
     pub(crate) in_driver: RuleIdx,
@@ -175,7 +175,7 @@ impl<'a> Target<'a> {
     }
 
     /// Selects by limiter or, if there is none of that name, by the rule name that logs show.
-    fn limits<'i, A: Admin>(&self, admin: &'i A) -> Vec<Limit<'i, A::Mem>> {
+    fn limits<'i>(&self, admin: &'i dyn Admin) -> Vec<Limit<'i>> {
         let is_limiter = is_limiter(admin.rules(), self.limiter);
         let named = Limit::all(admin).filter(|limit| match limit.rule {
             Some(rule) => {
@@ -192,7 +192,7 @@ impl<'a> Target<'a> {
     }
 
     /// Its limiter, without the credential that it may be named after.
-    pub(crate) fn logged_limiter<'s>(&'s self, admin: &'s impl Admin) -> &'s str {
+    pub(crate) fn logged_limiter<'s>(&'s self, admin: &'s dyn Admin) -> &'s str {
         let mut rules = admin.rules().rules().iter();
         let rule = rules.find(|rule| rule.limiter == self.limiter);
         rule.map_or(self.limiter, masked_limiter)
@@ -202,11 +202,11 @@ impl<'a> Target<'a> {
     ///
     /// # Errors
     /// No rule counts such a key, or it is masked and cannot be found.
-    pub(crate) fn counters<'i, A: Admin>(
+    pub(crate) fn counters<'i>(
         &self,
-        admin: &'i A,
+        admin: &'i dyn Admin,
         listed: &Listed,
-    ) -> Result<Vec<Counter<'i, A::Mem>>, Response> {
+    ) -> Result<Vec<Counter<'i>>, Response> {
         let (_, text) = self.entries_for(None);
         let found = identify(admin, listed, &text);
         // This member has the text behind the mask, and that text works under every rule.
@@ -235,11 +235,11 @@ impl<'a> Target<'a> {
     }
 
     /// Finds the target's counter under each rule, without trying to recover a masked text.
-    fn counters_as_written<'i, A: Admin>(
+    fn counters_as_written<'i>(
         &self,
-        admin: &'i A,
+        admin: &'i dyn Admin,
         listed: &Listed,
-    ) -> Result<Vec<Counter<'i, A::Mem>>, Response> {
+    ) -> Result<Vec<Counter<'i>>, Response> {
         let limits = self.limits(admin);
         let rules = Vec::from_iter(limits.iter().filter_map(|limit| limit.rule));
         for part in rules.iter().flat_map(|rule| &rule.descriptors) {
@@ -323,13 +323,13 @@ impl<'a> Target<'a> {
     ///
     /// An id that is neither listed nor counted is accepted only if `is_only`, which says that the
     /// target names no other rule.
-    pub(crate) fn counter<'i, A: Admin>(
+    pub(crate) fn counter<'i>(
         &self,
-        admin: &'i A,
+        admin: &'i dyn Admin,
         listed: &Listed,
-        limit: Limit<'i, A::Mem>,
+        limit: Limit<'i>,
         is_only: bool,
-    ) -> Option<Counter<'i, A::Mem>> {
+    ) -> Option<Counter<'i>> {
         let (table, at) = limit.state.table?;
         let (hasher, in_driver) = admin.locate(limit.index)?;
         let (entries, text) = self.entries_for(limit.rule);
@@ -384,10 +384,10 @@ impl<'a> Target<'a> {
 
     /// Chooses among the spellings of the entries, such as an IPv6 address or its /64. It returns a
     /// spelling that the rule has counted, or else the one that a request would normally have.
-    fn counted_spelling<A: Admin>(
+    fn counted_spelling(
         &self,
-        admin: &A,
-        limit: &Limit<'_, A::Mem>,
+        admin: &dyn Admin,
+        limit: &Limit<'_>,
         hasher: &KeyHasher,
         entries: Descriptor,
     ) -> Descriptor {
@@ -415,10 +415,10 @@ impl<'a> Target<'a> {
     }
 
     /// The key under which a rule counts `entries`.
-    fn keys<A: Admin>(
+    fn keys(
         &self,
-        admin: &A,
-        limit: &Limit<'_, A::Mem>,
+        admin: &dyn Admin,
+        limit: &Limit<'_>,
         hasher: &KeyHasher,
         entries: &Descriptor,
     ) -> Option<Keys> {
@@ -450,7 +450,7 @@ fn is_limiter(rules: &RuleTable, name: &str) -> bool {
 
 /// The name to put into a command about this rule. A command prefers a limiter to a rule of the
 /// same name, so in that case the rule's own limiter is named.
-pub(crate) fn command_name<'a>(rules: &RuleTable, limit: &'a Limit<'_, impl Mem>) -> &'a str {
+pub(crate) fn command_name<'a>(rules: &RuleTable, limit: &'a Limit<'_>) -> &'a str {
     match limit.rule {
         Some(rule) if is_limiter(rules, &limit.name) => masked_limiter(rule),
         _ => &limit.name,
@@ -472,11 +472,7 @@ fn key_hint(rule: &Rule) -> String {
 }
 
 /// Turns values as the `/keys` page shows them, with escapes, into the bytes that the rule counts.
-pub(crate) fn decoded<A: Admin>(
-    admin: &A,
-    limit: &Limit<'_, A::Mem>,
-    entries: &Descriptor,
-) -> Descriptor {
+pub(crate) fn decoded(admin: &dyn Admin, limit: &Limit<'_>, entries: &Descriptor) -> Descriptor {
     entries
         .iter()
         .map(|(name, value)| (name.clone(), admin.decode(limit.index, name, value)))
@@ -484,7 +480,7 @@ pub(crate) fn decoded<A: Admin>(
 }
 
 /// A text by which any member's commands find a key: its own, with its id if that is needed.
-pub(crate) fn reference<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, known: &Known) -> String {
+pub(crate) fn reference(admin: &dyn Admin, limit: &Limit<'_>, known: &Known) -> String {
     let target = Target::of_text(known.text.as_bytes());
     let (entries, _) = target.entries_for(limit.rule);
     let entries = decoded(admin, limit, &entries);
@@ -496,7 +492,7 @@ pub(crate) fn reference<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, known: &
 }
 
 /// The text under which this member would list the key of these entries.
-fn text_of<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, entries: &Descriptor) -> String {
+fn text_of(admin: &dyn Admin, limit: &Limit<'_>, entries: &Descriptor) -> String {
     let index = RuleIdx::try_from(limit.index).ok();
     let own = index.and_then(|index| counted_by(admin.rules(), index, entries));
     let entries = borrowed(own.as_ref().unwrap_or(entries)).into_iter();
@@ -575,29 +571,26 @@ fn source_name<'a>(scope: Scope<'a>, name: &'a [u8], value: &[u8]) -> &'a [u8] {
 }
 
 /// A key's denials and bans, real ones and those of dry runs.
-pub(crate) fn denials<'l>(
-    limit: &'l Limit<'_, impl Mem>,
-    key: Key,
-) -> impl Iterator<Item = Entry> + 'l {
+pub(crate) fn denials<'l>(limit: &'l Limit<'_>, key: Key) -> impl Iterator<Item = Entry> + 'l {
     let scopes = limit.scope().variants().into_iter();
     scopes.filter_map(move |scope| limit.denied_keys()?.get((scope, key)))
 }
 
 /// Whether a key has an active ban or exemption of this kind.
-pub(crate) fn has_manual(limit: &Limit<'_, impl Mem>, kind: Kind, key: Key, now_ms: u64) -> bool {
+pub(crate) fn has_manual(limit: &Limit<'_>, kind: Kind, key: Key, now_ms: u64) -> bool {
     limit
         .denied_keys()
         .is_some_and(|keys| keys.manual_term(kind, key, now_ms).is_some())
 }
 
 /// Whether a key is banned, by hand or by its rule.
-pub(crate) fn is_banned(limit: &Limit<'_, impl Mem>, key: Key, now_ms: u64) -> bool {
+pub(crate) fn is_banned(limit: &Limit<'_>, key: Key, now_ms: u64) -> bool {
     has_manual(limit, Kind::Ban, key, now_ms)
         || denials(limit, key).any(|entry| entry.banned_for_ms(now_ms).is_some())
 }
 
 /// Whether a key has hits, slots, recent denials or a ban.
-pub(crate) fn is_counted<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, key: Key) -> bool {
+pub(crate) fn is_counted(admin: &dyn Admin, limit: &Limit<'_>, key: Key) -> bool {
     let table = limit.state.table;
     let now = admin.now();
     table.is_some_and(|(table, at)| {
@@ -623,7 +616,7 @@ pub(crate) struct Identified {
 }
 
 /// `None` if the text has no id, or no rule lists it.
-pub(crate) fn identify(admin: &impl Admin, listed: &Listed, text: &[u8]) -> Option<Identified> {
+pub(crate) fn identify(admin: &dyn Admin, listed: &Listed, text: &[u8]) -> Option<Identified> {
     let (_, key) = id_in(text)?;
     let mut rules = Vec::new();
     let mut whole = None;
@@ -650,7 +643,7 @@ pub(crate) fn identify(admin: &impl Admin, listed: &Listed, text: &[u8]) -> Opti
 
 /// The text by which to look a key up in every rule: for a masked key, its whole text if that is
 /// known and the reader has the token.
-pub(crate) fn sought(admin: &impl Admin, listed: &Listed, reader: Reader, text: &[u8]) -> Vec<u8> {
+pub(crate) fn sought(admin: &dyn Admin, listed: &Listed, reader: Reader, text: &[u8]) -> Vec<u8> {
     if reader == Reader::Anonymous || !is_masked(text) {
         return text.to_vec();
     }

@@ -12,7 +12,6 @@ use gabion_pipeline::prices::Settlements;
 use gabion_pipeline::stats::{LEFT_OUT, RuleCounts};
 use gabion_rule::denied::Scope;
 use gabion_rule::{CounterIdentity, Rate, Rule};
-use gabion_table::Mem;
 
 use super::queues::Queues;
 use super::{OTHERS, Page, label, seconds};
@@ -111,7 +110,7 @@ impl Series {
         }
     }
 
-    fn add_totals(&mut self, limit: &Limit<'_, impl Mem>) {
+    fn add_totals(&mut self, limit: &Limit<'_>) {
         let bound = limit.state.bound.unwrap_or_default();
         self.counts.add(limit.state.counts);
         self.capacity += limit.capacity();
@@ -125,11 +124,11 @@ impl Series {
     }
 
     /// Adds a rule's reservations and its queue.
-    fn add_flights<I: Instance>(
+    fn add_flights(
         &mut self,
-        instance: &I,
+        instance: &dyn Instance,
         exact: Option<&ExactReport>,
-        limit: &Limit<'_, I::Mem>,
+        limit: &Limit<'_>,
     ) {
         if let Some(own) = crate::instance::settlements(instance, limit) {
             let sum = self.settlements.get_or_insert_default();
@@ -151,7 +150,7 @@ impl Series {
 /// has conditions, a flag or tiers (is not *plain*), or may be overridden by a rule with `replaces`
 /// or `last` (`any_aside`). So is any series whose rule has skipped a request.
 pub(super) fn gather(
-    instance: &impl Instance,
+    instance: &dyn Instance,
     slots: Option<&Usage>,
     gossip: &GossipStatus,
     exact: Option<&ExactReport>,
@@ -381,7 +380,7 @@ pub(super) fn write_exact(
 }
 
 /// Counts the keys that rules have banned. This scans the table of denied keys.
-fn banned_by_scope(instance: &impl Instance) -> BTreeMap<Scope, u64> {
+fn banned_by_scope(instance: &dyn Instance) -> BTreeMap<Scope, u64> {
     let now_ms = instance.now().as_millis();
     let mut counts = BTreeMap::new();
     if let Some(keys) = Limit::all(instance).find_map(|limit| limit.denied_keys()) {

@@ -18,7 +18,7 @@ pub(super) struct Labels {
 }
 
 /// The counts of each series. Rules beyond the first `rules_max` share a single series.
-pub(super) fn gather(instance: &impl Instance, rules_max: usize) -> BTreeMap<Labels, RuleCounts> {
+pub(super) fn gather(instance: &dyn Instance, rules_max: usize) -> BTreeMap<Labels, RuleCounts> {
     let mut all = BTreeMap::<Labels, RuleCounts>::new();
     let Some(counts) = instance.value_counts() else {
         return all;

@@ -27,7 +27,7 @@ use gabion_rule::{
 };
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;
-use gabion_table::{Mem, Table};
+use gabion_table::{RawMem, Table};
 use serde::Deserialize as _;
 
 use crate::explain::Explanation;
@@ -51,11 +51,11 @@ const OVER_LIMIT: &str = "OVER_LIMIT";
 const UNKNOWN: &str = "this member cannot tell the whole key from that text; write the key itself";
 
 /// One descriptor of the query.
-struct Asked<'a, M: Mem> {
+struct Asked<'a> {
     /// Its `name=value` pairs, with the whole value in place of a mask if that could be recovered.
     entries: query::Descriptor,
     /// The counters that `/keys` lists under this descriptor's text, each with its rule.
-    shown: Vec<(Limit<'a, M>, Known)>,
+    shown: Vec<(Limit<'a>, Known)>,
     /// Whether its text has a mask or an id in place of what a request would have.
     is_opaque: bool,
     /// If it names a client by its derived address, the entry from which that address is derived.
@@ -63,9 +63,9 @@ struct Asked<'a, M: Mem> {
     peer: Option<(&'a str, String)>,
 }
 
-impl<'a, M: Mem> Asked<'a, M> {
+impl<'a> Asked<'a> {
     fn parse(
-        admin: &'a impl Admin<Mem = M>,
+        admin: &'a dyn Admin,
         listed: &Listed,
         reader: Reader,
         domain: &str,
@@ -181,9 +181,9 @@ fn is_stand_in(value: &[u8]) -> bool {
 }
 
 /// The key whose id ends `text`, if this rule has counted it.
-fn counted_under_id<A: Admin>(
-    admin: &A,
-    limit: &Limit<'_, A::Mem>,
+fn counted_under_id(
+    admin: &dyn Admin,
+    limit: &Limit<'_>,
     reader: Reader,
     text: &[u8],
 ) -> Option<Known> {
@@ -199,7 +199,7 @@ fn counted_under_id<A: Admin>(
 
 /// Answers `GET /explain`.
 pub(crate) fn page(
-    admin: &impl Admin,
+    admin: &dyn Admin,
     request: &Request,
     reader: Reader,
 ) -> Result<Response, Response> {
@@ -259,14 +259,14 @@ struct Supposed {
 }
 
 /// The client that the descriptors name, if it is banned or exempt.
-fn client_of(admin: &impl Admin, descriptors: &[query::Descriptor]) -> Option<Client> {
+fn client_of(admin: &dyn Admin, descriptors: &[query::Descriptor]) -> Option<Client> {
     let keys = Limit::all(admin).find_map(|limit| limit.denied_keys())?;
     let descriptors = descriptors.iter().map(borrowed);
     Client::among(admin.rules(), descriptors, keys, admin.now().as_millis())
 }
 
 /// Withdraws the verdicts that would need the key's whole text.
-fn mark_unknown(descriptor: &mut ExplainedDescriptor, asked: &Asked<'_, impl Mem>) {
+fn mark_unknown(descriptor: &mut ExplainedDescriptor, asked: &Asked<'_>) {
     for explained in &mut descriptor.rules {
         if asked.leaves_unknown(explained) {
             *explained = ExplainedRule::Skipped(SkippedRule {
@@ -375,10 +375,10 @@ fn needs_more(rule: &Rule, rules: &RuleTable) -> bool {
 /// counter. Returns whether this adds a denial.
 ///
 /// `is_key` says that the descriptor has exactly the entries of the rule's key.
-fn add_key<A: Admin>(
+fn add_key(
     rules: &mut Vec<ExplainedRule>,
-    admin: &A,
-    limit: &Limit<'_, A::Mem>,
+    admin: &dyn Admin,
+    limit: &Limit<'_>,
     known: &Known,
     is_key: bool,
     request: Supposed,
@@ -426,9 +426,9 @@ struct Preview {
 }
 
 /// As [`preview`], for a key of the limit overrides.
-fn preview_override<A: Admin>(
-    admin: &A,
-    limit: &Limit<'_, A::Mem>,
+fn preview_override(
+    admin: &dyn Admin,
+    limit: &Limit<'_>,
     known: &Known,
     hits: u32,
 ) -> Option<Preview> {
@@ -459,7 +459,7 @@ fn preview_override<A: Admin>(
 /// The limit of a key's tier, or of its nginx location, as the one number that the pipeline takes.
 /// That is a window's limit in the rule's units, or what one hit costs in a token bucket. `None`
 /// means the rule's own limit.
-fn own_limit<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, known: &Known) -> Option<u32> {
+fn own_limit(admin: &dyn Admin, limit: &Limit<'_>, known: &Known) -> Option<u32> {
     let rule = limit.rule?;
     match limit_of_listed(admin, limit, known) {
         own if rule.tiers.is_none() && own == own_limits::default_of(rule) => None,
@@ -472,9 +472,9 @@ fn own_limit<A: Admin>(admin: &A, limit: &Limit<'_, A::Mem>, known: &Known) -> O
 }
 
 /// Runs the decision pipeline for one rule and a key's hash, without charging anything.
-fn preview<A: Admin>(
-    admin: &A,
-    limit: &Limit<'_, A::Mem>,
+fn preview(
+    admin: &dyn Admin,
+    limit: &Limit<'_>,
     known: &Known,
     request: Supposed,
 ) -> Option<Preview> {
@@ -531,8 +531,8 @@ fn preview<A: Admin>(
 
 /// Presents one rule and its table to the pipeline, in place of an adapter. `preview` selects the
 /// rule and the key itself, so flags are not needed.
-struct Counter<'a, M: Mem> {
-    limit: &'a Limit<'a, M>,
+struct Counter<'a> {
+    limit: &'a Limit<'a>,
     rules: &'a RuleTable,
     hasher: KeyHasher,
     slots: Option<Usage>,
@@ -541,7 +541,7 @@ struct Counter<'a, M: Mem> {
     is_shared: bool,
 }
 
-impl<M: Mem> Rules for Counter<'_, M> {
+impl Rules for Counter<'_> {
     fn table(&self) -> &RuleTable {
         self.rules
     }
@@ -564,10 +564,10 @@ impl<M: Mem> Rules for Counter<'_, M> {
     }
 }
 
-impl<M: Mem> Store for Counter<'_, M> {
-    type Mem = M;
+impl Store for Counter<'_> {
+    type Mem = RawMem;
 
-    fn counters(&self, _: u16) -> Option<&Table<M>> {
+    fn counters(&self, _: u16) -> Option<&Table<RawMem>> {
         let (table, _) = self.limit.state.table?;
         Some(table)
     }

@@ -122,7 +122,7 @@ struct Search {
 }
 
 impl Search {
-    fn parse(admin: &impl Admin, request: &Request) -> Result<Self, Response> {
+    fn parse(admin: &dyn Admin, request: &Request) -> Result<Self, Response> {
         let usage = "only key=VALUE or key=NAME=VALUE, rule=, domain= and top=";
         let query = Query::parse(request, &["key", "rule", "domain", "top"], usage)?;
         let rule = query.one("rule")?;
@@ -156,7 +156,7 @@ impl Search {
     }
 
     /// Works out the hash, the network and the key ids by which members look for `key`.
-    fn seek(&mut self, admin: &impl Admin, key: &str) {
+    fn seek(&mut self, admin: &dyn Admin, key: &str) {
         let bytes = key.as_bytes();
         self.sought.hash = Some(hash_of(&self.hasher, bytes));
         let network = key.parse::<Network>().ok();
@@ -192,7 +192,7 @@ impl Search {
     /// The reasons for which this search can miss records. A reset changes the ids of a rule's
     /// keys, so the present ids miss what came before it. A member that stores only hashes of
     /// values has no text to compare.
-    fn gaps(&self, admin: &impl Admin, now_s: u64) -> Vec<PastGap> {
+    fn gaps(&self, admin: &dyn Admin, now_s: u64) -> Vec<PastGap> {
         let mut gaps = Vec::new();
         for (rule, generation) in &self.needed_rules {
             // With gossip, a generation is the Unix second of its reset. Without gossip it only
@@ -215,7 +215,7 @@ impl Search {
     }
 
     /// Whether this member has the rule and the domain that it asks for, if any.
-    fn names_a_rule(&self, admin: &impl Admin) -> bool {
+    fn names_a_rule(&self, admin: &dyn Admin) -> bool {
         let sought = &self.sought;
         let mut rules = admin.rules().rules().iter();
         (sought.rule.is_none() && sought.domain.is_none())
@@ -228,7 +228,7 @@ impl Search {
     }
 
     /// Adds the keys that the policy derives from the text, such as the provider of an address.
-    fn seek_derived(&mut self, admin: &impl Admin, listed: &Listed, text: &[u8]) {
+    fn seek_derived(&mut self, admin: &dyn Admin, listed: &Listed, text: &[u8]) {
         for index in 0..admin.rules().rules().len() {
             for target in keys_from(admin.rules(), index, text) {
                 let limit = Limit::at(admin, index);
@@ -248,7 +248,7 @@ impl Search {
 }
 
 /// What to ask the peers for this request; `None` if the request is faulty.
-pub(crate) fn inquiry(admin: &impl Admin, request: &Request) -> Option<Inquiry> {
+pub(crate) fn inquiry(admin: &dyn Admin, request: &Request) -> Option<Inquiry> {
     let mut search = Search::parse(admin, request).ok()?;
     let room = search.room();
     search.sought.ids.truncate(room);
@@ -325,7 +325,7 @@ fn ban_of<'e>(row: &Row, events: &'e [Fields]) -> Option<&'e Fields> {
 
 /// The operators' active bans, in the form of events. A member that restarts loses the events of
 /// the bans that it gave, so these supply the reason of a ban whose event is gone.
-fn active_bans(admin: &impl Admin, now_s: u64) -> Vec<Fields> {
+fn active_bans(admin: &dyn Admin, now_s: u64) -> Vec<Fields> {
     let mut all = Vec::new();
     for ban in clients::listed(admin, manual::Kind::Ban, Reader::Trusted) {
         let seconds = (now_s + ban.left_s).saturating_sub(ban.since_unix_s);
@@ -371,7 +371,7 @@ fn shown_event(mut event: Fields, reader: Reader) -> Value {
 }
 
 /// A spell's key as this reader sees it.
-fn shown_key(admin: &impl Admin, row: &Row, reader: Reader) -> String {
+fn shown_key(admin: &dyn Admin, row: &Row, reader: Reader) -> String {
     // This parses the row's hexadecimal id back into the key's hash.
     let key = id_in(format!("#{}", row.id).as_bytes()).map_or(Key::new(0, 0), |(_, key)| key);
     let rules = admin.rules().rules();
@@ -394,7 +394,7 @@ fn shown_key(admin: &impl Admin, row: &Row, reader: Reader) -> String {
     unambiguous(&text, key)
 }
 
-fn spell(admin: &impl Admin, row: Row, events: &[Fields], reader: Reader) -> Spell {
+fn spell(admin: &dyn Admin, row: Row, events: &[Fields], reader: Reader) -> Spell {
     let is_denial = matches!(row.kind, Kind::Denied | Kind::Banned | Kind::WouldDeny);
     let ban = ban_of(&row, events);
     Spell {
@@ -448,7 +448,7 @@ fn gaps_of(member: &str, recalled: &Recalled, now_s: u64) -> Vec<PastGap> {
 }
 
 /// The gap of the last member to have left the cluster, and taken its history with it.
-fn departure(admin: &impl Admin, now_s: u64) -> Option<PastGap> {
+fn departure(admin: &dyn Admin, now_s: u64) -> Option<PastGap> {
     let exports = admin.summary().gossip.exports?;
     let last = exports.last_departure?;
     (last.unix_s + DAY_S >= now_s).then(|| gap(&last.address, "departed", Some(last.unix_s)))
@@ -473,7 +473,7 @@ fn silent_peers(replies: &Replies<Recalled>) -> Vec<PastGap> {
 
 /// Answers `GET /history` from this member's history and the peers' replies in `survey`.
 pub(crate) fn page(
-    admin: &impl Admin,
+    admin: &dyn Admin,
     request: &Request,
     survey: &Survey,
     reader: Reader,

@@ -54,7 +54,7 @@ enum Load {
 
 /// Answers `GET /rules`. The live keys of a large table are estimated from a bounded scan.
 pub(crate) fn rules(
-    instance: &impl Instance,
+    instance: &dyn Instance,
     request: &Request,
     reader: Reader,
 ) -> Result<Response, Response> {
@@ -113,7 +113,7 @@ impl Listing {
 /// about this member only.
 ///
 /// `shown` is the page's default number of keys for each rule.
-pub(crate) fn question(admin: &impl Admin, request: &Request, shown: usize) -> Option<Question> {
+pub(crate) fn question(admin: &dyn Admin, request: &Request, shown: usize) -> Option<Question> {
     let Ok((query, Load::Cluster)) = parse_busiest(request) else {
         return None;
     };
@@ -138,7 +138,7 @@ pub(crate) fn question(admin: &impl Admin, request: &Request, shown: usize) -> O
 /// Answers `/keys`, `/denied`, `/bans` or `/exemptions`. `reader` says how much of each key the
 /// caller may see.
 pub(crate) fn keys(
-    admin: &impl Admin,
+    admin: &dyn Admin,
     request: &Request,
     listing: Listing,
     survey: &Survey,
@@ -200,9 +200,9 @@ pub(crate) fn keys(
     Ok(Response::reply(page))
 }
 
-fn keys_of_rule<A: Admin>(
-    admin: &A,
-    limit: &Limit<'_, A::Mem>,
+fn keys_of_rule(
+    admin: &dyn Admin,
+    limit: &Limit<'_>,
     listed: &Listed,
     listing: Listing,
     top: Option<usize>,

@@ -53,7 +53,7 @@ pub(crate) fn ignored_client_address(rules: &RuleTable) -> Option<String> {
 }
 
 /// Says that the ban of a client stops nobody at this member, if its rules show that.
-fn why_idle(admin: &impl Admin) -> Option<String> {
+fn why_idle(admin: &dyn Admin) -> Option<String> {
     let is_idle = Limit::all(admin).all(|limit| match limit.rule {
         Some(rule) => rule.mode == Mode::Disabled || limit.is_dry_run(),
         None => true,
@@ -62,11 +62,11 @@ fn why_idle(admin: &impl Admin) -> Option<String> {
 }
 
 /// Whether the adapter or the policy is set up to take a client's address from a proxy's headers.
-fn has_proxies(admin: &impl Admin) -> bool {
+fn has_proxies(admin: &dyn Admin) -> bool {
     !admin.trusted_proxies().is_empty() || admin.rules().attributes().client_name().is_some()
 }
 
-fn trusts_any_of(admin: &impl Admin, network: Network) -> bool {
+fn trusts_any_of(admin: &dyn Admin, network: Network) -> bool {
     let mut trusted = admin.trusted_proxies().iter();
     admin.rules().attributes().trusts_any_of(network)
         || trusted.any(|proxy| proxy.overlaps(network))
@@ -74,7 +74,7 @@ fn trusts_any_of(admin: &impl Admin, network: Network) -> bool {
 
 impl Concerns {
     /// The concerns that follow from this member's sampled requests and its configuration.
-    pub(crate) fn own(admin: &impl Admin, kind: Kind, network: Network) -> Self {
+    pub(crate) fn own(admin: &dyn Admin, kind: Kind, network: Network) -> Self {
         let mut own = Concerns::default();
         if let Some(events) = admin.events() {
             own.doubts.extend(events.history().doubt(kind, network));
@@ -93,7 +93,7 @@ impl Concerns {
 
     /// This member's concerns about a peer's command, in about `room` bytes of JSON. The first
     /// doubt and the first caveat are sent even if they do not fit.
-    pub(crate) fn reply(admin: &impl Admin, proposal: &Proposal, room: usize) -> Option<Self> {
+    pub(crate) fn reply(admin: &dyn Admin, proposal: &Proposal, room: usize) -> Option<Self> {
         let kind = if proposal.is_ban {
             Kind::Ban
         } else {
@@ -118,7 +118,7 @@ impl Concerns {
     /// Adds the peers' concerns about a network, and returns the peers that have not answered.
     pub(crate) async fn ask_peers(
         &mut self,
-        admin: &impl Admin,
+        admin: &dyn Admin,
         driver: Option<&DriverHandle>,
         kind: Kind,
         network: Network,
@@ -134,7 +134,7 @@ impl Concerns {
     /// As `ask_peers`, for any inquiry that peers answer with their concerns.
     pub(crate) async fn ask(
         &mut self,
-        admin: &impl Admin,
+        admin: &dyn Admin,
         driver: Option<&DriverHandle>,
         inquiry: Inquiry,
     ) -> Vec<String> {

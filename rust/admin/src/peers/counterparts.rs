@@ -8,7 +8,6 @@ use gabion_driver::GossipStatus;
 use gabion_observe::sampling::text::{FNV_START, fnv1a};
 use gabion_rule::manual::Kind;
 use gabion_rule::{Mode, OverrideUnit, Rule};
-use gabion_table::Mem;
 use serde::{Deserialize, Serialize};
 
 use crate::instance::Limit;
@@ -59,7 +58,7 @@ pub(crate) fn peers_with_other_rules(gossip: &GossipStatus) -> Vec<&str> {
 }
 
 impl Subject {
-    pub(crate) fn of(limit: &Limit<'_, impl Mem>, kind: Kind) -> Option<Self> {
+    pub(crate) fn of(limit: &Limit<'_>, kind: Kind) -> Option<Self> {
         let rule = limit.rule?;
         Some(Subject {
             counter_name: limit.counter_name,
@@ -72,7 +71,7 @@ impl Subject {
 
     /// Runs at a peer, and says how the command's effect here differs from what the operator was
     /// told. It looks for the same counters, then for the same name, then for the same key.
-    pub(crate) fn caveat(&self, admin: &impl Admin) -> Option<&'static str> {
+    pub(crate) fn caveat(&self, admin: &dyn Admin) -> Option<&'static str> {
         let rules =
             || Limit::all(admin).filter_map(|limit| Some((limit.counter_name, limit.rule?)));
         if let Some((_, rule)) = rules().find(|(name, _)| *name == self.counter_name) {

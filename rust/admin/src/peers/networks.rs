@@ -49,14 +49,14 @@ pub struct BusyNetwork {
 }
 
 /// This member's busiest networks; `None` if it does not sample networks.
-pub(crate) fn own(admin: &impl Admin) -> Option<Ranking> {
+pub(crate) fn own(admin: &dyn Admin) -> Option<Ranking> {
     admin.samples().filter(|samples| samples.lists_networks())?;
     let networks = &admin.events()?.history().networks;
     Some(networks.ranking(OF_EACH_MEMBER, gabion_driver::monotonic_now()))
 }
 
 /// Adds the peers' rankings to this member's, and notes the peers whose rankings are missing.
-pub(crate) fn of(admin: &impl Admin, replies: &Replies<Report>, reader: Reader) -> NetworkList {
+pub(crate) fn of(admin: &dyn Admin, replies: &Replies<Report>, reader: Reader) -> NetworkList {
     let own = own(admin);
     let of_peers = replies.all.iter().flat_map(|(_, report)| &report.networks);
     let mut requests = 0_u64;

@@ -159,7 +159,7 @@ fn first_items<T, R: Ord>(all: impl Iterator<Item = T>, rank: impl Fn(&T) -> R) 
 }
 
 /// Searches this member's history.
-pub(crate) fn recall(admin: &impl Admin, hasher: &KeyHasher, sought: &Sought) -> Recalled {
+pub(crate) fn recall(admin: &dyn Admin, hasher: &KeyHasher, sought: &Sought) -> Recalled {
     let Some(history) = admin.events().map(|events| events.history()) else {
         return Recalled::default();
     };

@@ -93,7 +93,7 @@ fn marks(history: &History, span: &Span, private: &BTreeSet<String>) -> BTreeMap
 
 impl Traffic {
     /// This member's part. `private` has the names of the rules that are left out.
-    pub(crate) fn of(admin: &impl Admin, span: &Span, private: &BTreeSet<String>) -> Self {
+    pub(crate) fn of(admin: &dyn Admin, span: &Span, private: &BTreeSet<String>) -> Self {
         let program = admin.program().to_owned();
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let Some(history) = admin.events().map(|events| events.history()) else {

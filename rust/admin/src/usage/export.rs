@@ -27,9 +27,9 @@ use super::period::{Period, none_before};
 use crate::instance::Limit;
 use crate::keys::select;
 use crate::reply::{KeyUsage, UsagePage};
+use crate::service::Response;
 use crate::service::error::ErrorCode;
 use crate::service::query::Query;
-use crate::service::{Admin, Response};
 use counters::{Candidate, Counter};
 use customers::{Customer, Customers, Lookups};
 
@@ -39,8 +39,8 @@ pub(super) const PAGE_KEYS: usize = 10_000;
 const REMOVED: &str = "removed";
 
 /// What a page has listed under one rule.
-struct Listing<'a, A: Admin> {
-    rule: Candidate<'a, A>,
+struct Listing<'a> {
+    rule: Candidate<'a>,
     /// Whether the rule has a row on this page. Only such rules are checked for gaps.
     has_rows: bool,
     /// The shared counters that have had a row, on this page or an earlier one.
@@ -50,7 +50,7 @@ struct Listing<'a, A: Admin> {
 /// The lookup's value to show in a row: the value that led to the counter, or else the customer's
 /// present value, or else the last value that the customer had.
 fn value_of<'c>(
-    rule: &Candidate<'_, impl Admin>,
+    rule: &Candidate<'_>,
     customers: &'c Customers<'_>,
     key: &[u8],
     counter: &Counter<'c>,
@@ -74,7 +74,7 @@ fn value_of<'c>(
     }
 }
 
-impl<'a, A: Admin> Meters<'a, A> {
+impl<'a> Meters<'a> {
     fn lookups(&self) -> Lookups<'a> {
         Lookups {
             rules: self.admin.rules(),
@@ -83,7 +83,7 @@ impl<'a, A: Admin> Meters<'a, A> {
     }
 
     /// The text of a counter's whole key, such as `org=acme`, as the reader may see it.
-    fn text_of(&self, limit: &Limit<'_, A::Mem>, counter: &Counter<'_>) -> Option<String> {
+    fn text_of(&self, limit: &Limit<'_>, counter: &Counter<'_>) -> Option<String> {
         let rules = self.admin.rules();
         let index = RuleIdx::try_from(limit.index).ok()?;
         with_given(rules, &counter.given, |values| {
@@ -95,7 +95,7 @@ impl<'a, A: Admin> Meters<'a, A> {
     /// counter to which the present entry no longer leads.
     fn row_of(
         &self,
-        listing: &mut Listing<'_, A>,
+        listing: &mut Listing<'_>,
         customers: &Customers<'_>,
         counter: &Counter<'_>,
         is_earlier: bool,
@@ -130,7 +130,7 @@ impl<'a, A: Admin> Meters<'a, A> {
     /// one.
     fn write_rows<'c>(
         &self,
-        listings: &mut [Listing<'c, A>],
+        listings: &mut [Listing<'c>],
         customers: &Customers<'c>,
         page: impl Iterator<Item = Customer<'c>>,
         rows: &mut Body,
@@ -152,7 +152,7 @@ impl<'a, A: Admin> Meters<'a, A> {
     /// has usage. A customer may have used that counter before being added to the lookup.
     fn fallback_row(
         &self,
-        listing: &mut Listing<'_, A>,
+        listing: &mut Listing<'_>,
         customers: &Customers<'_>,
     ) -> Option<KeyUsage> {
         let rule = &listing.rule;
@@ -168,7 +168,7 @@ impl<'a, A: Admin> Meters<'a, A> {
 
     /// The rules that the query selects and that have the requested period. Only a fixed or
     /// calendar window has a previous period.
-    fn limits(&self, query: &'a Query) -> Result<Vec<Limit<'a, A::Mem>>, Response> {
+    fn limits(&self, query: &'a Query) -> Result<Vec<Limit<'a>>, Response> {
         let all = select(self.admin, query, false)?;
         let (limits, others): (Vec<_>, Vec<_>) =
             all.partition(|limit| self.period.applies_to(limit, self.now));
@@ -179,7 +179,7 @@ impl<'a, A: Admin> Meters<'a, A> {
     }
 
     /// What is still loading is noted first, since it may arrive while the rows are read.
-    fn gaps_before_rows(&self, limits: &[Limit<'_, A::Mem>]) -> Gaps {
+    fn gaps_before_rows(&self, limits: &[Limit<'_>]) -> Gaps {
         let mut gaps = self.gaps();
         for limit in limits {
             gaps.of_loading(self.admin, limit);
@@ -191,7 +191,7 @@ impl<'a, A: Admin> Meters<'a, A> {
     fn add_gaps(
         &self,
         gaps: &mut Gaps,
-        rules: &[&Candidate<'_, A>],
+        rules: &[&Candidate<'_>],
         customers: &Customers<'_>,
         since_s: u64,
     ) {
@@ -214,7 +214,7 @@ impl<'a, A: Admin> Meters<'a, A> {
         &self,
         customers: &Customers<'_>,
         changed: usize,
-        listings: &[Listing<'_, A>],
+        listings: &[Listing<'_>],
     ) -> u64 {
         let digest = customers.entries.digest().wrapping_add(changed as u64);
         if self.period == Period::Current {

@@ -17,7 +17,7 @@ use gabion_observe::history::{Coverage, Lapse, Origin, rule_id};
 use gabion_rule::attributes::Attribute;
 use gabion_rule::lists::{Status, list_of};
 use gabion_rule::{ClusterTime, RuleIdx, RuleTable, dependencies};
-use gabion_table::{Loss, Mem};
+use gabion_table::Loss;
 
 use super::period::{Period, SECOND_NS, start_of_second, text_of};
 use crate::instance::{Instance, Limit, State, Summary};
@@ -32,7 +32,7 @@ const STATUS_AGE_MS_MAX: u64 = 5_000;
 /// The message for a member whose table may still lack counts.
 const LOADING: &str = "this member is still loading its counts";
 
-fn coverage_of<I: Instance>(instance: &I, limit: &Limit<'_, I::Mem>) -> Option<Coverage> {
+fn coverage_of(instance: &dyn Instance, limit: &Limit<'_>) -> Option<Coverage> {
     let rule = rule_id(instance.rules(), RuleIdx::try_from(limit.index).ok()?);
     instance.events()?.history().rules.coverage(rule)
 }
@@ -48,9 +48,9 @@ fn inputs_of(rules: &RuleTable, rule: RuleIdx) -> impl Iterator<Item = &Attribut
 }
 
 /// The lapses that concern a rule, with their times. spec: use-14
-fn lapses_of<'i, I: Instance>(
-    instance: &'i I,
-    limit: &Limit<'_, I::Mem>,
+fn lapses_of<'i>(
+    instance: &'i dyn Instance,
+    limit: &Limit<'_>,
 ) -> Vec<(Lapse<'i>, Range<ClusterTime>)> {
     let rule = limit.rule.and(RuleIdx::try_from(limit.index).ok());
     let (Some(events), Some(rule)) = (instance.events(), rule) else {
@@ -135,7 +135,7 @@ impl Gaps {
 
     /// Adds a gap while the gossip thread has yet to publish what the state file says of a rule:
     /// its customers, its crashes and its start. Call it before the rule's rows are read.
-    pub(super) fn of_loading<I: Instance>(&mut self, instance: &I, limit: &Limit<'_, I::Mem>) {
+    pub(super) fn of_loading(&mut self, instance: &dyn Instance, limit: &Limit<'_>) {
         let coverage = coverage_of(instance, limit);
         if coverage.is_some_and(|coverage| coverage.origin.is_none()) && self.has_loaded_state() {
             self.add(GapReason::CatchingUp, None, LOADING.to_owned());
@@ -143,7 +143,7 @@ impl Gaps {
     }
 
     /// Adds the gaps of a rule that has rows on the page.
-    pub(super) fn of_rule<I: Instance>(&mut self, instance: &I, limit: &Limit<'_, I::Mem>) {
+    pub(super) fn of_rule(&mut self, instance: &dyn Instance, limit: &Limit<'_>) {
         let Some((table, at)) = limit.state.table else {
             return;
         };
@@ -206,23 +206,14 @@ impl Gaps {
     }
 
     /// The part of `time` whose hits belong to the page's usage of a rule, if there is any.
-    fn overlap(
-        &self,
-        limit: &Limit<'_, impl Mem>,
-        time: Range<ClusterTime>,
-    ) -> Option<Range<ClusterTime>> {
+    fn overlap(&self, limit: &Limit<'_>, time: Range<ClusterTime>) -> Option<Range<ClusterTime>> {
         let span = self.period.span(limit, self.now);
         let span = span.unwrap_or_else(|| self.period.since(limit, self.now)..self.now);
         let overlap = time.start.max(span.start)..time.end.min(span.end);
         (!overlap.is_empty()).then_some(overlap)
     }
 
-    fn of_lapse(
-        &mut self,
-        limit: &Limit<'_, impl Mem>,
-        lapse: Lapse<'_>,
-        time: Range<ClusterTime>,
-    ) {
+    fn of_lapse(&mut self, limit: &Limit<'_>, lapse: Lapse<'_>, time: Range<ClusterTime>) {
         let Some(time) = self.overlap(limit, time) else {
             return;
         };
@@ -247,7 +238,7 @@ impl Gaps {
     }
 
     /// Adds the gap before `since`, when a member began to count without any earlier counts.
-    fn of_lost_start(&mut self, limit: &Limit<'_, impl Mem>, since: ClusterTime) {
+    fn of_lost_start(&mut self, limit: &Limit<'_>, since: ClusterTime) {
         if let Some(time) = self.overlap(limit, ClusterTime::ZERO..since) {
             let cause = "a member started with neither a usable state file nor a peer's counts";
             self.add_time(GapReason::NoState, cause, time);
@@ -256,7 +247,7 @@ impl Gaps {
 
     /// Adds the gaps of a rule that has not been counted for the whole period. A first installation
     /// has lost nothing, so it only moves `counted_since`. spec: use-9
-    fn of_coverage(&mut self, limit: &Limit<'_, impl Mem>, coverage: Coverage) {
+    fn of_coverage(&mut self, limit: &Limit<'_>, coverage: Coverage) {
         let since = start_of_second(coverage.since_s);
         let is_lost = match coverage.origin {
             Some(origin) => origin == Origin::StateLost,
@@ -389,7 +380,7 @@ impl Gaps {
 
     /// Adds a gap for a rule without any usage, if this member began to count only after the
     /// period.
-    pub(super) fn of_unused_rule(&mut self, limit: &Limit<'_, impl Mem>) {
+    pub(super) fn of_unused_rule(&mut self, limit: &Limit<'_>) {
         let span = self.period.span(limit, self.now);
         let (Some(span), Some((table, _))) = (span, limit.state.table) else {
             return;
@@ -441,7 +432,7 @@ impl Gaps {
 
     /// Adds the gaps of the lists on which a rule's usage depends. Call `of_rule` for the page's
     /// rules first, since that finds the end of the period.
-    pub(super) fn of_sources(&mut self, rules: &RuleTable, limit: &Limit<'_, impl Mem>) {
+    pub(super) fn of_sources(&mut self, rules: &RuleTable, limit: &Limit<'_>) {
         let (Some(_), Ok(rule)) = (limit.rule, RuleIdx::try_from(limit.index)) else {
             return;
         };

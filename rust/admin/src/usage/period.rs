@@ -8,7 +8,6 @@ use std::ops::Range;
 
 use gabion_admit::period::{self, Periods};
 use gabion_rule::ClusterTime;
-use gabion_table::Mem;
 use jiff::Timestamp;
 
 use crate::instance::Limit;
@@ -35,11 +34,7 @@ impl Period {
     }
 
     /// When it starts and ends under a rule; `None` unless that is a fixed window.
-    pub(super) fn span(
-        self,
-        limit: &Limit<'_, impl Mem>,
-        now: ClusterTime,
-    ) -> Option<Range<ClusterTime>> {
+    pub(super) fn span(self, limit: &Limit<'_>, now: ClusterTime) -> Option<Range<ClusterTime>> {
         let (table, at) = limit.state.table?;
         let periods = Periods::of(table.plan(at)?)?;
         let number = match self {
@@ -50,12 +45,12 @@ impl Period {
     }
 
     /// Whether a rule has usage for it.
-    pub(super) fn applies_to(self, limit: &Limit<'_, impl Mem>, now: ClusterTime) -> bool {
+    pub(super) fn applies_to(self, limit: &Limit<'_>, now: ClusterTime) -> bool {
         self == Period::Current || self.span(limit, now).is_some()
     }
 
     /// The time of the earliest hit that a rule's usage can include.
-    pub(super) fn since(self, limit: &Limit<'_, impl Mem>, now: ClusterTime) -> ClusterTime {
+    pub(super) fn since(self, limit: &Limit<'_>, now: ClusterTime) -> ClusterTime {
         if let Some(span) = self.span(limit, now) {
             return span.start;
         }

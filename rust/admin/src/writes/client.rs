@@ -53,7 +53,7 @@ pub const CONFIRM_HINT: &str = "; if that is meant, repeat the request with conf
 /// Checks a command, asks the peers for their concerns, and carries it out unless it needs a
 /// confirmation. A *doubt* needs that confirmation, and a *caveat* is only added to the answer.
 pub(crate) async fn give(
-    admin: &impl Admin,
+    admin: &dyn Admin,
     controller: Controller<'_>,
     kind: Kind,
     request: &Request,
@@ -113,7 +113,7 @@ pub(crate) async fn give(
 
 /// Stores the ban or exemption, emits its event, and words the answer.
 fn carry_out(
-    admin: &impl Admin,
+    admin: &dyn Admin,
     controller: Controller<'_>,
     decree: Decree<'_>,
     network: Network,
@@ -162,7 +162,7 @@ fn carry_out(
 
 /// Names the keys with an address of `network` that an operator has banned. An exemption of the
 /// network does not override those bans.
-fn banned_keys(admin: &impl Admin, network: Network) -> Option<String> {
+fn banned_keys(admin: &dyn Admin, network: Network) -> Option<String> {
     let listed = Listed::of(admin);
     let mut all = Vec::new();
     for limit in Limit::all(admin).filter(|limit| !limit.is_dry_run()) {

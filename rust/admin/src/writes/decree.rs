@@ -185,7 +185,7 @@ impl<'q> Decree<'q> {
     /// in the limiter and its counters, or the client.
     pub(crate) fn announce(
         self,
-        admin: &impl Admin,
+        admin: &dyn Admin,
         controller: Controller<'_>,
         noun: Noun,
         was_active: bool,
@@ -214,7 +214,7 @@ impl<'q> Decree<'q> {
 }
 
 /// Adds the peers at which a command has no effect, or none yet. spec: ban-22
-fn name_exceptions(admin: &impl Admin, kind: Kind, noun: Noun, change: &mut ManualChange) {
+fn name_exceptions(admin: &dyn Admin, kind: Kind, noun: Noun, change: &mut ManualChange) {
     let gossip = admin.summary().gossip;
     if kind == Kind::Exemption {
         change.earlier_release = gossip.peers_ignoring_exemptions().cloned().collect();

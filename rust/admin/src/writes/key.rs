@@ -11,7 +11,6 @@ use gabion_rule::lists::list_of;
 use gabion_rule::manual::{ACTIVE_MAX, Kind, Manual, Topic};
 use gabion_rule::network::network_in;
 use gabion_rule::own_limits::OwnLimit;
-use gabion_table::Mem;
 
 use super::commands::{Controller, reach_name};
 use super::decree::{Decree, Noun, too_many};
@@ -35,7 +34,7 @@ use crate::service::{Admin, Request, Response};
 const USAGE: &str = "POST /ban or /exempt?limiter=NAME&entry=KEY=VALUE&for=1h, with entry once \
                      per entry, &domain=D for one domain, &reason=TEXT, and for=0 to lift it";
 
-impl<M: Mem> Counter<'_, M> {
+impl Counter<'_> {
     /// Stores a ban, an exemption or a lifting for this counter. Returns false if it was not
     /// stored.
     pub(crate) fn give(&self, decree: Decree<'_>, now_ms: u64) -> bool {
@@ -58,7 +57,7 @@ impl<M: Mem> Counter<'_, M> {
     /// Carries out a command, and describes its counter.
     fn change(
         &self,
-        admin: &impl Admin<Mem = M>,
+        admin: &dyn Admin,
         decree: Decree<'_>,
         domain: &str,
         now_ms: u64,
@@ -107,7 +106,7 @@ impl<M: Mem> Counter<'_, M> {
     }
 
     /// Why a decision about this counter would affect other clients than those named, or none.
-    fn mistake(&self, admin: &impl Admin<Mem = M>) -> Option<String> {
+    fn mistake(&self, admin: &dyn Admin) -> Option<String> {
         let rules = admin.rules();
         let index = self.limit.index.try_into().ok()?;
         let counted = counted_by(rules, index, &self.entries)?;
@@ -138,7 +137,7 @@ impl<M: Mem> Counter<'_, M> {
     /// Warns if the key has both a customer and what a lookup gives for that customer, such as a
     /// billing cycle. When the list changes that value, the key changes and the command stops
     /// applying.
-    fn dependence_on_list(&self, admin: &impl Admin<Mem = M>) -> Option<String> {
+    fn dependence_on_list(&self, admin: &dyn Admin) -> Option<String> {
         let parts = &self.limit.rule?.descriptors;
         let is_part = |name: &str| parts.iter().any(|part| part.key == name.as_bytes());
         let mut all = admin.rules().scope(self.limit.rule?).iter();
@@ -159,24 +158,20 @@ impl<M: Mem> Counter<'_, M> {
     }
 
     /// Whether the hits during an exemption can use up its key's quota.
-    fn is_used_up_while_exempt(&self, admin: &impl Admin<Mem = M>) -> bool {
+    fn is_used_up_while_exempt(&self, admin: &dyn Admin) -> bool {
         let own = limit_of(admin, &self.limit, &borrowed(&self.entries));
         self.limit.rule.is_some_and(counts_while_exempt)
             && !matches!(own, Some(OwnLimit::Unlimited | OwnLimit::Zero))
     }
 
     /// Its key, for the log and the response.
-    pub(crate) fn masked_text(&self, admin: &impl Admin<Mem = M>) -> String {
+    pub(crate) fn masked_text(&self, admin: &dyn Admin) -> String {
         loggable_key(admin, &self.limit, &self.text, self.key)
     }
 }
 
 /// The most important reason why requests may not notice a command, as the end of its message.
-fn caveat<A: Admin>(
-    admin: &A,
-    decree: Decree<'_>,
-    counters: &[Counter<'_, A::Mem>],
-) -> Option<String> {
+fn caveat(admin: &dyn Admin, decree: Decree<'_>, counters: &[Counter<'_>]) -> Option<String> {
     let entries = &counters.first()?.entries;
     if decree.is_lift() {
         return match decree.kind {
@@ -216,11 +211,7 @@ fn caveat<A: Admin>(
 
 /// Refuses a command that is mistaken, and removes the counters whose ban would stop no request. It
 /// fails if no counter is left.
-fn check<A: Admin>(
-    admin: &A,
-    kind: Kind,
-    counters: &mut Vec<Counter<'_, A::Mem>>,
-) -> Result<(), Response> {
+fn check(admin: &dyn Admin, kind: Kind, counters: &mut Vec<Counter<'_>>) -> Result<(), Response> {
     if let Some(mistake) = counters.iter().find_map(|counter| counter.mistake(admin)) {
         return Err(Response::error(400, mistake));
     }
@@ -246,7 +237,7 @@ fn check<A: Admin>(
 
 /// Carries out a command, and then asks the peers about it if their rules may differ.
 pub(crate) async fn give(
-    admin: &impl Admin,
+    admin: &dyn Admin,
     controller: Controller<'_>,
     kind: Kind,
     request: &Request,
@@ -269,7 +260,7 @@ pub(crate) async fn give(
 /// Checks and stores a command, emits its events and words its answer. Also returns a description
 /// of the rule that peers must have for the command to hold there.
 fn carry_out(
-    admin: &impl Admin,
+    admin: &dyn Admin,
     controller: Controller<'_>,
     kind: Kind,
     request: &Request,

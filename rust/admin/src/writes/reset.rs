@@ -29,7 +29,7 @@ const BUSY: &str = "too busy at this moment, nothing changed; try again";
 const HELD: &str = "held by requests in flight";
 
 pub(crate) async fn reset(
-    admin: &impl Admin,
+    admin: &dyn Admin,
     controller: Controller<'_>,
     request: &Request,
 ) -> Result<Response, Response> {
@@ -51,7 +51,7 @@ pub(crate) async fn reset(
 }
 
 async fn reset_limiter(
-    admin: &impl Admin,
+    admin: &dyn Admin,
     controller: Controller<'_>,
     target: &Target<'_>,
 ) -> Result<LimiterReset, Response> {
@@ -81,7 +81,7 @@ async fn reset_limiter(
 ///
 /// The periods are those of a fixed or calendar window, and an export is a report of their usage.
 /// With gossip, the generation is the second of the reset.
-fn note_reset(admin: &impl Admin, target: &Target<'_>) {
+fn note_reset(admin: &dyn Admin, target: &Target<'_>) {
     let now = admin.now();
     for limit in Limit::all(admin) {
         let (Some(rule), Some((table, at))) = (limit.rule, limit.state.table) else {
@@ -98,7 +98,7 @@ fn note_reset(admin: &impl Admin, target: &Target<'_>) {
 }
 
 async fn reset_key(
-    admin: &impl Admin,
+    admin: &dyn Admin,
     controller: Controller<'_>,
     target: &Target<'_>,
 ) -> Result<KeyReset, Response> {
@@ -137,7 +137,7 @@ async fn reset_key(
 /// The time of the reset is noted so that the key's threshold events can fire again. Last, the
 /// driver is woken to replicate the lifted bans at once.
 async fn reset_counters(
-    admin: &impl Admin,
+    admin: &dyn Admin,
     controller: Controller<'_>,
     target: &Target<'_>,
 ) -> Result<Vec<CounterReset>, Response> {
@@ -206,7 +206,7 @@ async fn reset_counters(
     Ok(shown)
 }
 
-fn event_of<A: Admin>(admin: &A, target: &Target<'_>, counter: &Counter<'_, A::Mem>) -> Event {
+fn event_of(admin: &dyn Admin, target: &Target<'_>, counter: &Counter<'_>) -> Event {
     let message = "one key of a limiter was reset";
     let domain = target.domain.unwrap_or(counter.limit.domain);
     let mut event = Event::now(events::Kind::KeyReset, message, &counter.key.to_bytes());

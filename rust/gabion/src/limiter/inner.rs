@@ -297,7 +297,7 @@ impl Adapter for Inner {
         &self.reporter.samples.values
     }
 
-    fn scrape(self: &Arc<Self>, view: &impl Instance) -> Scrape {
+    fn scrape(self: &Arc<Self>, view: &dyn Instance) -> Scrape {
         Scrape::of(view, SERIES_MAX, SERIES_MAX)
     }
 

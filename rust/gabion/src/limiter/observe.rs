@@ -5,7 +5,6 @@ use gabion_admin::instance::{Instance, RuleState, Summary};
 use gabion_admin::metrics::Format;
 use gabion_observe::events::Events;
 use gabion_rule::{ClusterTime, RuleTable};
-use gabion_table::RawMem;
 
 use super::Limiter;
 use super::policy::Policy;
@@ -29,13 +28,11 @@ impl Limiter {
 /// policy that was active at the trait's first use, and goes on describing that one.
 #[doc(hidden)]
 impl Instance for Limiter {
-    type Mem = RawMem;
-
     fn rules(&self) -> &RuleTable {
         &self.lent().ruleset.rules
     }
 
-    fn rule_state(&self, index: usize) -> RuleState<'_, RawMem> {
+    fn rule_state(&self, index: usize) -> RuleState<'_> {
         let gossip = self.0.runtime.gossip().map(|driver| driver.snapshot());
         rule_state(self.lent(), gossip.as_deref(), index)
     }

@@ -19,7 +19,6 @@ use gabion_observe::sampling::Samples;
 use gabion_observe::timeline::Readings;
 use gabion_observe::values::ValueCounts;
 use gabion_rule::{ClusterTime, KeyHasher, OverrideUnit, Rule, RuleIdx, RuleTable};
-use gabion_table::RawMem;
 use serde_json::{Value, json};
 
 use super::{Engine, Policy, Ruleset, Runtime};
@@ -52,7 +51,7 @@ pub trait Adapter: Sized + Send + Sync + 'static {
     fn value_counts(&self) -> &ValueCounts;
 
     /// All metrics of `view`, including the adapter's own.
-    fn scrape(self: &Arc<Self>, view: &impl Instance) -> Scrape;
+    fn scrape(self: &Arc<Self>, view: &dyn Instance) -> Scrape;
 
     /// See [`Admin::snapshot_fields`].
     fn snapshot_fields(&self) -> Value {
@@ -156,7 +155,7 @@ pub(crate) fn rule_state<'p>(
     policy: &'p impl Policy,
     gossip: Option<&DriverSnapshot>,
     index: usize,
-) -> RuleState<'p, RawMem> {
+) -> RuleState<'p> {
     let ruleset = policy.ruleset();
     let rule = RuleIdx::try_from(index).ok();
     let gossip = gossip.zip(ruleset.rules.digests().get(index));
@@ -169,13 +168,11 @@ pub(crate) fn rule_state<'p>(
 }
 
 impl<R: Deref<Target: Adapter>> Instance for View<R> {
-    type Mem = RawMem;
-
     fn rules(&self) -> &RuleTable {
         &self.policy.ruleset().rules
     }
 
-    fn rule_state(&self, index: usize) -> RuleState<'_, RawMem> {
+    fn rule_state(&self, index: usize) -> RuleState<'_> {
         rule_state(&*self.policy, self.gossip(), index)
     }
 

@@ -14,20 +14,20 @@ use gabion_rule::{
 };
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;
-use gabion_table::{Mem, Table};
+use gabion_table::{RawMem, Table};
 use serde_json::Value;
 
 use crate::admin::report::{Member, View};
 
 /// Gives the pipeline the rules and zones, for descriptors in place of a request.
-struct Preview<'a, M: Mem> {
+struct Preview<'a> {
     /// The configuration and its zones.
-    view: &'a View<'a, M>,
+    view: &'a View<'a>,
     hasher: &'a KeyHasher,
     descriptors: &'a [admin::Descriptor],
 }
 
-impl<M: Mem> Preview<'_, M> {
+impl Preview<'_> {
     /// A descriptor with its values as a rule counts them. For example, the operator types an IP
     /// address where the rule counts the 4 bytes of `$binary_remote_addr`.
     fn decoded(&self, given: &admin::Descriptor, rule: RuleIdx) -> admin::Descriptor {
@@ -38,7 +38,7 @@ impl<M: Mem> Preview<'_, M> {
     }
 }
 
-impl<M: Mem> Rules for Preview<'_, M> {
+impl Rules for Preview<'_> {
     fn table(&self) -> &RuleTable {
         &self.view.catalog.table
     }
@@ -68,10 +68,10 @@ impl<M: Mem> Rules for Preview<'_, M> {
     }
 }
 
-impl<M: Mem> Store for Preview<'_, M> {
-    type Mem = M;
+impl Store for Preview<'_> {
+    type Mem = RawMem;
 
-    fn counters(&self, zone: u16) -> Option<&Table<M>> {
+    fn counters(&self, zone: u16) -> Option<&Table<RawMem>> {
         Some(&self.view.zones.get(usize::from(zone))?.as_ref()?.table)
     }
 
@@ -110,8 +110,8 @@ fn borrowed(entries: &admin::Descriptor) -> Vec<Entry<'_>> {
 }
 
 /// Explains a request with these descriptors and a cost of `hits`, as the admin API's JSON.
-pub(crate) fn explain<M: Mem>(
-    member: &Member<'_, M>,
+pub(crate) fn explain(
+    member: &Member<'_>,
     domain: &[u8],
     descriptors: &[admin::Descriptor],
     hits: u32,
@@ -134,14 +134,14 @@ pub(crate) fn explain<M: Mem>(
 }
 
 /// The request to explain.
-struct Request<'a, M: Mem> {
-    zones: Preview<'a, M>,
+struct Request<'a> {
+    zones: Preview<'a>,
     domain: &'a [u8],
     hits: u32,
     now: ClusterTime,
 }
 
-impl<M: Mem> Previewed for Request<'_, M> {
+impl Previewed for Request<'_> {
     fn rules(&self) -> &RuleTable {
         self.zones.table()
     }

@@ -13,7 +13,6 @@ use gabion_observe::sampling::text::{Formatter, Text, unescape};
 use gabion_pipeline::Entry;
 use gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES;
 use gabion_rule::network::Prefixes;
-use gabion_table::Mem;
 
 use crate::admin::report::View;
 use crate::config::addresses::sole_variable;
@@ -42,7 +41,7 @@ fn is_binary_address(catalog: &Catalog, rule: usize, key: &[u8]) -> bool {
     )
 }
 
-impl<M: Mem> View<'_, M> {
+impl View<'_> {
     /// What kind of value requests have for `key`, such as an address or a host name, as far as the
     /// template shows. `None` if the key has no template, or if nothing can be said of a composite
     /// one.

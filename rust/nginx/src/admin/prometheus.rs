@@ -4,7 +4,6 @@
 use std::cmp::Ordering;
 
 use gabion_admin::metrics::{OTHERS, Scrape, label};
-use gabion_table::Mem;
 
 use crate::admin::report::{Member, View};
 use crate::limits::{PEER_SERIES_MAX, RULE_SERIES_MAX};
@@ -34,7 +33,7 @@ struct Row {
 
 /// One row for each of the first `RULE_SERIES_MAX` rules, and one for the sum of all others, so
 /// that a large policy cannot create an unbounded number of series.
-fn rows<M: Mem>(view: &View<'_, M>) -> Vec<Row> {
+fn rows(view: &View<'_>) -> Vec<Row> {
     let mut rows = Vec::new();
     for (at, bound) in view.catalog.rules.iter().enumerate() {
         // The first rule beyond the cap starts the shared row, and later rules add to it.
@@ -67,7 +66,7 @@ fn label_or_others(name: &str) -> String {
     }
 }
 
-pub(crate) fn scrape<M: Mem>(member: &Member<'_, M>) -> Scrape {
+pub(crate) fn scrape(member: &Member<'_>) -> Scrape {
     let rows = rows(member.view);
     Scrape::of(member, RULE_SERIES_MAX, PEER_SERIES_MAX).with(move |page| {
         for (at, (name, help)) in DELAYS.into_iter().enumerate() {

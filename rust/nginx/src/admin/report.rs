@@ -18,7 +18,7 @@ use gabion_observe::sampling::Samples;
 use gabion_pipeline::stats::Cause;
 use gabion_rule::policy::FlagSpec;
 use gabion_rule::{ClusterTime, KeyHasher, Monotonic, RuleTable, Share};
-use gabion_table::Mem;
+use gabion_table::RawMem;
 use serde_json::{Value, json};
 
 use crate::config::catalog::{Bound, Catalog};
@@ -43,13 +43,13 @@ const RULE_FIELDS: [&str; 12] = [
 ];
 
 /// A configuration and its zones' memory, for reporting.
-pub(crate) struct View<'v, M: Mem> {
+pub(crate) struct View<'v> {
     /// The settings.
     pub settings: &'v Settings,
     /// The rules.
     pub catalog: &'v Catalog,
     /// In the order of the catalog's zones; `None` for a zone without memory.
-    pub zones: Vec<Option<Arc<Zone<M>>>>,
+    pub zones: Vec<Option<Arc<Zone<RawMem>>>>,
     /// The nginx that the module was built for.
     pub built_for: &'v str,
     /// Process id of the responding worker.
@@ -58,7 +58,7 @@ pub(crate) struct View<'v, M: Mem> {
     pub now_mono: Monotonic,
 }
 
-impl<M: Mem> View<'_, M> {
+impl View<'_> {
     /// The response body of `gabion_status`.
     pub(crate) fn json(&self) -> String {
         let member = Member::new(self, None, None);
@@ -89,7 +89,7 @@ impl<M: Mem> View<'_, M> {
     }
 
     /// The first zone with memory, where the gossip worker posts its status.
-    fn lead(&self) -> Option<&Zone<M>> {
+    fn lead(&self) -> Option<&Zone<RawMem>> {
         self.zones.iter().flatten().next().map(Arc::as_ref)
     }
 
@@ -146,7 +146,7 @@ impl<M: Mem> View<'_, M> {
         })
     }
 
-    pub(crate) fn zone_of(&self, rule: &Bound) -> Option<&Zone<M>> {
+    pub(crate) fn zone_of(&self, rule: &Bound) -> Option<&Zone<RawMem>> {
         self.zones.get(rule.zone)?.as_deref()
     }
 
@@ -210,8 +210,8 @@ impl<M: Mem> View<'_, M> {
 }
 
 /// A [`View`] with the gossip state of one moment.
-pub(crate) struct Member<'a, M: Mem> {
-    pub(crate) view: &'a View<'a, M>,
+pub(crate) struct Member<'a> {
+    pub(crate) view: &'a View<'a>,
     /// Turns a request's values into counter keys, for the admin API's questions about one key.
     pub(crate) hasher: Option<&'a KeyHasher>,
     /// The uptime, reloads and samples. That memory exists only with metrics or the admin API.
@@ -226,10 +226,10 @@ pub(crate) struct Member<'a, M: Mem> {
     offsets: Vec<usize>,
 }
 
-impl<'a, M: Mem> Member<'a, M> {
+impl<'a> Member<'a> {
     /// Reads the gossip state. Only the admin API needs the `hasher`.
     pub(crate) fn new(
-        view: &'a View<'a, M>,
+        view: &'a View<'a>,
         hasher: Option<&'a KeyHasher>,
         shared: Option<&'a Shared>,
     ) -> Self {
@@ -321,9 +321,7 @@ impl<'a, M: Mem> Member<'a, M> {
     }
 }
 
-impl<M: Mem> Instance for Member<'_, M> {
-    type Mem = M;
-
+impl Instance for Member<'_> {
     fn rules(&self) -> &RuleTable {
         &self.view.catalog.table
     }
@@ -337,7 +335,7 @@ impl<M: Mem> Instance for Member<'_, M> {
         self.view.zone_of(rule)?.last_match_s(rule.index.into())
     }
 
-    fn rule_state(&self, index: usize) -> RuleState<'_, M> {
+    fn rule_state(&self, index: usize) -> RuleState<'_> {
         let rule = &self.view.catalog.rules[index];
         let zone = self.view.zone_of(rule);
         let at = usize::from(rule.index);

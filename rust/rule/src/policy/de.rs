@@ -310,6 +310,8 @@ impl<'d> MapAccess<'d> for Keys<'_, 'd, '_> {
         })
     }
 
+    // A copy for each key of each struct would enlarge the modules.
+    #[inline(never)]
     fn next_value_seed<S: DeserializeSeed<'d>>(&mut self, seed: S) -> Result<S::Value, ShapeError> {
         let Some(value) = self.value.take() else {
             return Err(de::Error::custom("a value was read before its key"));

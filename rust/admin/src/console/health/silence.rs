@@ -43,7 +43,7 @@ impl Traffic {
 }
 
 /// A warning for each rule whose key has stopped arriving.
-pub(super) fn warnings(instance: &impl Instance) -> impl Iterator<Item = String> + '_ {
+pub(super) fn warnings(instance: &dyn Instance) -> impl Iterator<Item = String> + '_ {
     let now_s = instance.now().as_secs();
     Limit::all(instance).filter_map(move |limit| {
         let rule = limit.rule.filter(|rule| rule.mode != Mode::Disabled)?;

@@ -60,7 +60,7 @@ fn remedy(cause: Cause) -> Option<&'static str> {
 
 /// This member's totals that are not 0, by name.
 pub(super) fn own(
-    instance: &impl Instance,
+    instance: &dyn Instance,
     summary: &Summary,
     gossip: &GossipStatus,
 ) -> BTreeMap<String, u64> {
@@ -103,7 +103,7 @@ fn describe(name: &str) -> String {
 
 /// The totals of all members, each under the text that the page shows for it.
 pub(in crate::console) fn of_cluster(
-    instance: &impl Instance,
+    instance: &dyn Instance,
     summary: &Summary,
     gossip: &GossipStatus,
     replies: &Replies<Report>,

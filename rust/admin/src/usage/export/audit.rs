@@ -24,16 +24,15 @@ use gabion_rule::{Key, Mode, Overdraft};
 use super::counters::STRANGER;
 use super::{Candidate, Customers};
 use crate::instance::Limit;
-use crate::service::Admin;
 use crate::usage::gaps::Gaps;
 use crate::usage::period::Period;
 use crate::usage::{Meters, Quota, limit_of};
 
-impl<A: Admin> Meters<'_, A> {
+impl Meters<'_> {
     /// Adds the gaps of the rules that have rows in the export.
     pub(super) fn audit(
         &self,
-        rules: &[&Candidate<'_, A>],
+        rules: &[&Candidate<'_>],
         customers: &Customers<'_>,
         gaps: &mut Gaps,
     ) {
@@ -48,7 +47,7 @@ impl<A: Admin> Meters<'_, A> {
     /// Reports all usage without a row if the key of a former customer may be unknown. That is so
     /// if only an earlier release has seen a version of the list, or if a member had no room to
     /// record a key.
-    fn audit_unnamed(&self, rule: &Candidate<'_, A>, customers: &Customers<'_>, gaps: &mut Gaps) {
+    fn audit_unnamed(&self, rule: &Candidate<'_>, customers: &Customers<'_>, gaps: &mut Gaps) {
         let Some(events) = self.admin.events() else {
             return;
         };
@@ -77,12 +76,7 @@ impl<A: Admin> Meters<'_, A> {
     }
 
     /// Checks the previous period for unlisted counters, and for rules without any usage.
-    fn audit_invoice(
-        &self,
-        rules: &[&Candidate<'_, A>],
-        customers: &Customers<'_>,
-        gaps: &mut Gaps,
-    ) {
+    fn audit_invoice(&self, rules: &[&Candidate<'_>], customers: &Customers<'_>, gaps: &mut Gaps) {
         let mut unused = Vec::new();
         let mut is_any_used = false;
         for rule in rules {
@@ -105,7 +99,7 @@ impl<A: Admin> Meters<'_, A> {
     }
 
     /// The counters of all present and former customers under a rule.
-    fn all_keys_of(&self, rule: &Candidate<'_, A>, customers: &Customers<'_>) -> Vec<Key> {
+    fn all_keys_of(&self, rule: &Candidate<'_>, customers: &Customers<'_>) -> Vec<Key> {
         let all = customers.present().chain(customers.changed(rule.since_s));
         self.keys_of(rule, customers, all)
     }
@@ -113,7 +107,7 @@ impl<A: Admin> Meters<'_, A> {
     /// Reports the counters outside `known` whose usage only a missing customer can explain.
     fn audit_unlisted(
         &self,
-        rule: &Candidate<'_, A>,
+        rule: &Candidate<'_>,
         customers: &Customers<'_>,
         mut known: Vec<Key>,
         gaps: &mut Gaps,
@@ -163,7 +157,7 @@ impl<A: Admin> Meters<'_, A> {
     ///
     /// `None` if there is no such lookup, or if the key also depends on something other than
     /// `from`. The rule's counters cannot be enumerated then.
-    fn counters_of_source(&self, rule: &Candidate<'_, A>, from: &str) -> Option<Vec<Key>> {
+    fn counters_of_source(&self, rule: &Candidate<'_>, from: &str) -> Option<Vec<Key>> {
         let scope = self.admin.rules().scope(rule.limit.rule?);
         let parts = &rule.limit.rule?.descriptors;
         let source = scope.iter().find(|attribute| {
@@ -183,7 +177,7 @@ impl<A: Admin> Meters<'_, A> {
     }
 
     /// Whether nothing but a lookup can give a key its counter, or a higher limit.
-    fn depends_only_on(&self, limit: &Limit<'_, A::Mem>, lookup: &str) -> bool {
+    fn depends_only_on(&self, limit: &Limit<'_>, lookup: &str) -> bool {
         let Some(rule) = limit.rule else {
             return false;
         };
@@ -207,7 +201,7 @@ impl<A: Admin> Meters<'_, A> {
 
     /// The most that a member admits of a key that is in no list. `None` if usage can exceed the
     /// limit, as in a dry run, with an overdraft, or when the cost is charged after admission.
-    fn limit_without_entry(&self, limit: &Limit<'_, A::Mem>, from: &str) -> Option<u64> {
+    fn limit_without_entry(&self, limit: &Limit<'_>, from: &str) -> Option<u64> {
         let rule = limit.rule?;
         let index = limit.index.try_into().ok()?;
         let is_late = rule.charge.is_some() || self.admin.rules().holds(index);
@@ -220,7 +214,7 @@ impl<A: Admin> Meters<'_, A> {
     }
 
     /// The usage of each of a rule's counters but the `known` ones.
-    fn usage_except(&self, limit: &Limit<'_, A::Mem>, known: &[Key]) -> Vec<u64> {
+    fn usage_except(&self, limit: &Limit<'_>, known: &[Key]) -> Vec<u64> {
         let Some((table, at)) = limit.state.table else {
             return Vec::new();
         };

@@ -15,7 +15,6 @@ use gabion_rule::{Key, KeyHasher, Matching, RuleIdx};
 
 use super::customers::{Column, Customer, Customers};
 use crate::instance::Limit;
-use crate::service::Admin;
 use crate::usage::Meters;
 
 /// Bounds the search for a key that has changed often in several lookups.
@@ -32,8 +31,8 @@ pub(super) struct Counter<'c> {
 }
 
 /// A rule that may count by the keys of the lookup.
-pub(super) struct Candidate<'a, A: Admin> {
-    pub(super) limit: Limit<'a, A::Mem>,
+pub(super) struct Candidate<'a> {
+    pub(super) limit: Limit<'a>,
     hasher: KeyHasher,
     /// The lookups on which its key depends.
     pub(super) columns: Vec<&'a Column<'a>>,
@@ -47,7 +46,7 @@ pub(super) struct Candidate<'a, A: Admin> {
     pub(super) is_cut_short: Cell<bool>,
 }
 
-impl<'a, A: Admin> Candidate<'a, A> {
+impl<'a> Candidate<'a> {
     /// Each combination of the values that a key has had, the latest first. Lookups change
     /// independently, so any of them may have been counted.
     fn combinations(&self, key: Entry<'a>) -> Vec<Vec<Entry<'a>>> {
@@ -85,13 +84,13 @@ impl<'a, A: Admin> Candidate<'a, A> {
     }
 }
 
-impl<A: Admin> Meters<'_, A> {
+impl Meters<'_> {
     /// Prepares a rule for the export; `None` unless its key follows from a customer's key alone.
     pub(super) fn candidate<'c>(
         &self,
-        limit: Limit<'c, A::Mem>,
+        limit: Limit<'c>,
         customers: &'c Customers<'c>,
-    ) -> Option<Candidate<'c, A>> {
+    ) -> Option<Candidate<'c>> {
         let (hasher, _) = self.admin.locate(limit.index)?;
         let rule = limit.rule?;
         let scope = self.admin.rules().scope(rule);
@@ -121,7 +120,7 @@ impl<A: Admin> Meters<'_, A> {
     }
 
     /// The key under which a rule counts a request. `given` starts with a key of the lookup.
-    pub(super) fn key_of(&self, rule: &Candidate<'_, A>, given: &[Entry<'_>]) -> Option<Key> {
+    pub(super) fn key_of(&self, rule: &Candidate<'_>, given: &[Entry<'_>]) -> Option<Key> {
         let Candidate { limit, hasher, .. } = rule;
         let &(from, text) = given.first()?;
         let rules = self.admin.rules();
@@ -150,7 +149,7 @@ impl<A: Admin> Meters<'_, A> {
     /// The counter of a key without an entry, such as that of a `fallback`.
     pub(super) fn stranger_of<'c>(
         &self,
-        rule: &Candidate<'_, A>,
+        rule: &Candidate<'_>,
         from: &'c str,
     ) -> Option<Counter<'c>> {
         let given = vec![(from.as_bytes(), STRANGER)];
@@ -164,7 +163,7 @@ impl<A: Admin> Meters<'_, A> {
     /// The counters with usage that a key's values have led to, other than `present`.
     fn earlier_counters<'c>(
         &self,
-        rule: &Candidate<'c, A>,
+        rule: &Candidate<'c>,
         entry: Entry<'c>,
         present: Option<Key>,
     ) -> Vec<Counter<'c>> {
@@ -193,7 +192,7 @@ impl<A: Admin> Meters<'_, A> {
     /// only the second visit.
     pub(super) fn counters_of<'c>(
         &self,
-        rule: &Candidate<'c, A>,
+        rule: &Candidate<'c>,
         customers: &Customers<'c>,
         customer: Customer<'c>,
     ) -> (Vec<Counter<'c>>, Option<Counter<'c>>) {
@@ -223,7 +222,7 @@ impl<A: Admin> Meters<'_, A> {
     /// The keys of all counters of some customers.
     pub(super) fn keys_of<'c>(
         &self,
-        rule: &Candidate<'c, A>,
+        rule: &Candidate<'c>,
         customers: &Customers<'c>,
         some: impl Iterator<Item = Customer<'c>>,
     ) -> Vec<Key> {
