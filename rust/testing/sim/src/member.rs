@@ -395,7 +395,9 @@ impl Member {
         let plan @ Plan::Gcra(_) = &self.specs[usize::from(local)].plan else {
             return None;
         };
-        let (mut own, mut all, mut last) = (0, 0, None::<Interval>);
+        let mut own = 0;
+        let mut all = 0;
+        let mut last = None::<Interval>;
         self.node
             .each_record(local, key, &mut |slot, record| match record {
                 Record::Hits { hits, .. } if plan.epoch_of(slot.start) == epoch => {
@@ -481,10 +483,8 @@ impl Member {
         self.clock.keep_offset();
         let members = u32::try_from(config.members).unwrap_or(u32::MAX);
         // Reset generations and flags survive, as they do in nginx's zone.
-        let (generations, flags): (Vec<_>, Vec<_>) = (
-            self.node.generations().collect(),
-            self.node.flags().collect(),
-        );
+        let generations = Vec::from_iter(self.node.generations());
+        let flags = Vec::from_iter(self.node.flags());
         self.node = make_node(config, self.index, self.identity, self.now(now_ns));
         self.node.remember(&generations, &flags);
         self.pump = Pump::new(&sub_specs(config, self.index), members, config.pump);

@@ -170,9 +170,11 @@ fn cold(mesh: &Mesh) -> Result<Vec<Figure>, BenchError> {
 /// Bytes per second and direction of a link while nothing happens.
 fn idle(mesh: &Mesh) -> Figure {
     std::thread::sleep(Duration::from_secs(2)); // acks and heartbeats of the hits before
-    let (bytes, from) = (mesh.sent_bytes(), monotonic_now());
+    let bytes = mesh.sent_bytes();
+    let from = monotonic_now();
     std::thread::sleep(IDLE_WATCH);
-    let (bytes, took_ns) = (mesh.sent_bytes() - bytes, monotonic_now() - from);
+    let bytes = mesh.sent_bytes() - bytes;
+    let took_ns = monotonic_now() - from;
     let links = (MESH_MEMBERS * (MESH_MEMBERS - 1)) as f64;
     let per_s = bytes as f64 / links / (took_ns as f64 / SECOND_NS as f64);
     let bar = Bar::AtMost(IDLE_BYTES_PER_S_MAX);

@@ -2,6 +2,7 @@
 //!
 //! A figure's name ends in `: ` and the name of its curve, by which tools/figures finds it.
 
+use gabion_rule::ClusterTime;
 use gabion_sim::World;
 use gabion_sim::config::{Fault, Keys, Load, MS, SECOND};
 
@@ -98,7 +99,7 @@ pub(super) fn cut(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
         }
     }
     world.run_until(CONNECTED_NS + LENGTH_NS + SECOND);
-    let epoch = plan.epoch_of(gabion_sim::clock::WORLD_UNIX_NS);
+    let epoch = plan.epoch_of(ClusterTime::from_nanos(gabion_sim::clock::WORLD_UNIX_NS));
     let key = gabion_sim::member::key(0, 1);
     let admitted = world.truth.epoch(0, key, epoch).total();
     let healed_ns = world.now_ns();
@@ -152,7 +153,7 @@ pub(super) fn budget(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
         world.run_until(CONNECTED_NS + length_s * SECOND);
         check(&world)?;
         let after = world.report();
-        let epoch = plan.epoch_of(gabion_sim::clock::WORLD_UNIX_NS);
+        let epoch = plan.epoch_of(ClusterTime::from_nanos(gabion_sim::clock::WORLD_UNIX_NS));
         let key = gabion_sim::member::key(0, 1);
         let admitted = world.truth.epoch(0, key, epoch).total();
         worst = worst.max(admitted as f64 / f64::from(limit) * 100.0);

@@ -3,6 +3,7 @@
 //! The same burst and steady load run with correct and with skewed clocks, so the difference is the
 //! cost of skew. The load starts after all members have connected.
 
+use gabion_rule::ClusterTime;
 use gabion_sim::World;
 use gabion_sim::clock::{ClockFault, WORLD_UNIX_NS};
 use gabion_sim::config::{Fault, Keys, Load, MS, SECOND, WorldConfig};
@@ -115,8 +116,10 @@ fn admitted(
     world.run_until(kind.until_ns + SECOND);
     setup::check(&world)?;
     // Members agree on a cluster clock, which may be off by up to the skew.
-    let first = plan.epoch_of(WORLD_UNIX_NS - kind.skew_ns);
-    let last = plan.epoch_of(WORLD_UNIX_NS + world.now_ns() + kind.skew_ns);
+    let first = plan.epoch_of(ClusterTime::from_nanos(WORLD_UNIX_NS - kind.skew_ns));
+    let last = plan.epoch_of(ClusterTime::from_nanos(
+        WORLD_UNIX_NS + world.now_ns() + kind.skew_ns,
+    ));
     // After a clock steps back, the simulator cannot attribute a hit to one window. Skip those
     // windows.
     let clear = (first..=last)

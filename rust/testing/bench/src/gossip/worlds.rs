@@ -1,5 +1,6 @@
 //! Dispatches simulated scenarios, and implements burst, hot row, loss, new keys and healing.
 
+use gabion_rule::ClusterTime;
 use gabion_sim::World;
 use gabion_sim::config::{Fault, Keys, Load, MS, SECOND};
 use gabion_sim::member::key;
@@ -111,7 +112,7 @@ fn burst(scenario: &Scenario) -> Result<Vec<Figure>, BenchError> {
         }
         world.run_until(from_ns + length_ns + SECOND);
         check(&world)?;
-        let epoch = plan.epoch_of(unix_ns + from_ns);
+        let epoch = plan.epoch_of(ClusterTime::from_nanos(unix_ns + from_ns));
         let admitted = world.truth.epoch(0, key(0, 1), epoch).total();
         let percent = admitted as f64 / f64::from(limit) * 100.0;
         worst = worst.max(percent);

@@ -152,7 +152,8 @@ impl World {
             dated: [ClusterTime::ZERO; 2],
             clock_error_ns: self.clock_error_ns(),
         };
-        let (mut batch, now) = (passage.batch(member), member.clock.cluster(self.now_ns));
+        let mut batch = passage.batch(member);
+        let now = member.clock.cluster(self.now_ns);
         let mut life = Lifecycle::default();
         let Some(claims) = life.begin(&mut batch, &member.adapter(), passage.terms(true), now)
         else {
@@ -254,7 +255,8 @@ impl World {
     fn answer(&mut self, ticket: u64, mut passage: Passage, mut life: Lifecycle) -> Option<Answer> {
         let (index, member) = (passage.member, &self.members[passage.member]);
         let adapter = &member.adapter();
-        let (mut batch, now) = (passage.batch(member), member.clock.cluster(self.now_ns));
+        let mut batch = passage.batch(member);
+        let now = member.clock.cluster(self.now_ns);
         let (mut weight, mut answers) = (HitWeight::default(), Vec::new());
         let _ = life.begin(&mut batch, adapter, passage.terms(false), now);
         let summary = batch.decide(adapter, now, |finding, denied| {

@@ -105,7 +105,8 @@ impl Cluster {
             Cost { hits, ..Cost::ONE },
         );
         check.ban = BanState::Clear;
-        let (mut batch, now) = (Batch::default(), self.now(at));
+        let mut batch = Batch::default();
+        let now = self.now(at);
         batch.checks.push(check);
         let summary = batch.decide(&Banning(self.world.member(at), self.after), now, |_, _| {});
         let finding = summary.enforced.unwrap();
