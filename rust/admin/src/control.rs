@@ -53,8 +53,8 @@ impl Words {
 
     /// Called only under the [`Registry`] lock, so the load and the store cannot race.
     fn apply(&self, command: ControlCommand) {
-        for (names, word) in self.names.iter().zip(&self.words) {
-            if concerns(*names, command) {
+        for (&(limiter, flag), word) in self.names.iter().zip(&self.words) {
+            if concerns(limiter, flag, command) {
                 let before = ControlState::from_word(word.load(Ordering::Relaxed));
                 word.store(applied(before, command).word(), Ordering::Relaxed); // see `of`
             }

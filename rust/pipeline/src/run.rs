@@ -134,12 +134,15 @@ impl Batch {
         generation: u32,
         value: &[u8],
     ) -> Option<Check> {
-        let counter = (sole.rule, generation);
         let applies = Applies {
             rule: sole.rule,
-            key: self
-                .key_states
-                .key(rules.table(), rules.hasher(), counter, value)?,
+            key: self.key_states.key(
+                rules.table(),
+                rules.hasher(),
+                sole.rule,
+                generation,
+                value,
+            )?,
             limit: sole.limit,
             counted: Counted::Now,
         };

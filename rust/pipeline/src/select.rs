@@ -100,9 +100,9 @@ impl<R: Rules> Environment for Scene<'_, R> {
 
     #[inline(always)]
     fn key_of_value(&mut self, table: &RuleTable, rule: RuleIdx, value: &[u8]) -> Option<Key> {
-        let counter = (rule, self.rules.generation(rule));
+        let generation = self.rules.generation(rule);
         self.key_states
-            .key(table, self.rules.hasher(), counter, value)
+            .key(table, self.rules.hasher(), rule, generation, value)
     }
 }
 

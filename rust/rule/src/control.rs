@@ -200,10 +200,8 @@ pub enum ControlCommand {
     },
 }
 
-/// Whether a command affects the rule with these ids, from [`crate::Rule::control_ids`]. They are
-/// the id of the rule's limiter, and that of its flag if it has one.
-pub fn concerns(names: (u64, Option<u64>), command: ControlCommand) -> bool {
-    let (own_limiter, own_flag) = names;
+/// Whether a command affects a rule, given the ids of the rule's limiter and of its flag.
+pub fn concerns(own_limiter: u64, own_flag: Option<u64>, command: ControlCommand) -> bool {
     match command {
         ControlCommand::Reset { limiter, .. } => limiter == own_limiter,
         ControlCommand::Flag { flag, .. } => Some(flag) == own_flag,

@@ -56,7 +56,8 @@ impl KeyStates {
         &mut self,
         table: &RuleTable,
         hasher: &KeyHasher,
-        (rule, generation): (RuleIdx, u32),
+        rule: RuleIdx,
+        generation: u32,
         value: &[u8],
     ) -> Option<Key> {
         let start = Start {
@@ -119,7 +120,7 @@ mod tests {
                 let generation = u32::from(n) / 700;
                 let entries = [(&b"k"[..], value.as_bytes())];
                 assert_eq!(
-                    states.key(&table, &hasher, (rule, generation), value.as_bytes()),
+                    states.key(&table, &hasher, rule, generation, value.as_bytes()),
                     table.key(&hasher, rule, &entries, generation)
                 );
             }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub use crate::algorithm::{Algorithm, Sliding};
 use crate::condition::{Alternative, Clause, Shown};
 use crate::config::TiersConfig;
-use crate::control::{Switch, flag_name, limiter_name};
+use crate::control::Switch;
 use crate::denial::Denial;
 use crate::duration::DurationText;
 use crate::error::Place;
@@ -366,17 +366,6 @@ impl Rule {
     #[inline]
     pub fn has_price(&self) -> bool {
         self.estimate.is_some() || self.cost.is_some()
-    }
-
-    /// The hashed names by which control commands address the rule: that of its limiter, for
-    /// resets, and that of its flag.
-    // spec: ord-1, ord-2
-    pub fn control_ids(&self) -> (u64, Option<u64>) {
-        let flag = self
-            .switch
-            .as_ref()
-            .map(|switch| flag_name(&switch.flag.name));
-        (limiter_name(&self.domain, &self.limiter), flag)
     }
 
     /// The smallest limit above 0 among the rule and its tiers; 1 with `limit_from`.

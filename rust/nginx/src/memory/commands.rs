@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use gabion_driver::{ControlConfig, Registers};
 use gabion_rule::{
-    ControlCommand, ControlState, Rule, Share, Switch, applied, concerns, flag_name,
+    ControlCommand, ControlState, Rule, Share, Switch, applied, concerns, flag_name, limiter_name,
 };
 use gabion_table::Mem;
 use gabion_table::denied::DeniedKeys;
@@ -40,9 +40,8 @@ pub struct Names {
 impl Names {
     /// The identifiers of `rule`.
     pub fn of(rule: &Rule) -> Names {
-        let (limiter, _) = rule.control_ids();
         Names {
-            limiter,
+            limiter: limiter_name(&rule.domain, &rule.limiter),
             flags: switches(rule).map(|switch| Some(flag_name(&switch?.flag.name))),
         }
     }
@@ -172,7 +171,7 @@ fn write<M: Mem>(zone: &Zone<M>, names: &[Names], command: ControlCommand) {
         for (flag_index, flag) in names.flags.into_iter().enumerate() {
             // The reset generation is stored with the first flag only.
             let is_reset = matches!(command, ControlCommand::Reset { .. });
-            if concerns((names.limiter, flag), command) && (flag_index == 0 || !is_reset) {
+            if concerns(names.limiter, flag, command) && (flag_index == 0 || !is_reset) {
                 zone.change_control_state(rule, flag_index, flag, &|before| {
                     applied(before, command)
                 });
