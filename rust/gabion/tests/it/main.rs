@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)] // a test fails by panicking
 
 mod common;
+mod counter_keys;
 mod exact;
 mod layer;
 mod limiter;
