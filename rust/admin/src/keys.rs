@@ -133,7 +133,7 @@ pub(crate) fn item(admin: &dyn Admin, limit: &Limit<'_>, known: &Known, now_ms: 
         last_denied_s: (known.denials > 0).then_some(age_s),
         banned_s: known.banned_for_ms.map(|ms| ms.div_ceil(1_000)),
         exempt_s: known.exempt_for_ms.map(|ms| ms.div_ceil(1_000)),
-        by_hand: Some(known.is_manual),
+        by_hand: known.is_manual,
         since_unix_s: known.is_manual.then_some(known.given_ms / 1_000),
         reason: known.reason.clone(),
         // `scope` is set for a denied or banned key, and records whether that was in a dry run.

@@ -51,8 +51,7 @@ pub(crate) enum Inquiry {
     /// For [`concerns::Concerns`] about a command that names a rule: whether the peer's version of
     /// that rule gives the command another effect.
     Counterpart(Subject),
-    /// For [`traffic::Traffic`]: the peer's part of the console's chart. Release 0.4 sends an empty
-    /// reply.
+    /// For [`traffic::Traffic`]: the peer's part of the console's chart.
     Traffic(traffic::Span),
 }
 

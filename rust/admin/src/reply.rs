@@ -2,7 +2,7 @@
 //! reads. The manual's admin API and status pages describe their fields.
 //!
 //! Both sides use these types, so they cannot disagree on a field's name. The client also reads
-//! members of earlier releases, so a new field must be an `Option`. An `Option<Option<T>>` keeps a
+//! members of the last release, so a new field must be an `Option`. An `Option<Option<T>>` keeps a
 //! field that is null apart from a field that is absent.
 #![allow(missing_docs)]
 
@@ -19,7 +19,7 @@ pub use crate::peers::networks::{BusyNetwork, NetworkList};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Failure {
     pub error: String,
-    /// A stable name of the error, for programs. Since release 0.4.
+    /// A stable name of the error, for programs.
     pub code: Option<String>,
 }
 
@@ -29,7 +29,7 @@ pub struct KeyList {
     /// How long a key stays listed after its last denial.
     pub denied_within_s: u64,
     pub rules: Vec<RuleKeys>,
-    /// Only in `/bans` and `/exemptions` for all rules. Since release 0.4.
+    /// Only in `/bans` and `/exemptions` for all rules.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clients: Option<Vec<ListedClient>>,
     /// Only if the peers were asked.
@@ -72,9 +72,9 @@ pub struct ListedKey {
     /// The seconds that are left of its ban. `exempt_s` is the same for an exemption.
     pub banned_s: Option<u64>,
     pub exempt_s: Option<u64>,
-    /// Whether an operator gave the ban or the exemption. Since release 0.3.
-    pub by_hand: Option<bool>,
-    /// When the operator gave it. This and `reason` exist since release 0.4.
+    /// Whether an operator gave the ban or the exemption.
+    pub by_hand: bool,
+    /// When the operator gave it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since_unix_s: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -120,10 +120,8 @@ pub struct Coverage {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct UsagePage {
     pub usage: Vec<KeyUsage>,
-    /// Whether `missing` is empty. Earlier releases have neither.
-    #[serde(default)]
+    /// Whether `missing` is empty.
     pub complete: bool,
-    #[serde(default)]
     pub missing: Vec<UsageGap>,
     /// When counting began, if that was after a period's start.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -5,8 +5,8 @@
 //! claims search all three sets, so the claim protocol is the same with or without a front. The
 //! other two sets are outside the front, so a crowded front takes no choice from any key.
 //!
-//! A shared table has no front. Its layout is fixed by earlier releases, and even a read makes a
-//! shared page resident, so the search of the other two sets would spend what the front saves.
+//! A shared table has no front. Even a read makes a shared page resident, so the search of the
+//! other two sets would spend what the front saves.
 //! spec: adm-34
 //!
 //! A key uses its front set if that set is under three quarters full and the table has fewer rows

@@ -4,8 +4,7 @@
 //! header. Its parameters are appended to those of the URL. The URL then has `query=header`. That
 //! parameter is removed only if the header arrives, and is otherwise refused as unknown. So a lost
 //! header cannot widen a command or a search to all keys. The command-line client and the console
-//! send every key that way. If a member refuses the header, only the console falls back to the URL,
-//! and only for a key that does not look like a credential.
+//! send every key that way.
 // defines: ban-23
 
 use percent_encoding::percent_decode_str;

@@ -463,7 +463,6 @@ impl Member {
         ) {
             // The proxy's login occupies `Authorization`.
             (Some(token), Some(_)) => request.header(TOKEN_HEADER, token),
-            // Earlier releases know only this header.
             (Some(token), None) => request.header("authorization", format!("Bearer {token}")),
             (None, _) => request,
         };

@@ -215,11 +215,7 @@ fn key_table(page: &KeyList, kind: &Kind) -> Option<String> {
     let mut rows = Vec::new();
     for (rule, key) in all_keys(page) {
         // A ban comes from an operator's command, or from a rule that bans the keys that it denies.
-        let by = if key.by_hand == Some(true) {
-            "hand"
-        } else {
-            "rule"
-        };
+        let by = if key.by_hand { "hand" } else { "rule" };
         rows.push([
             rule.domain.clone(),
             rule.rule.clone(),

@@ -296,7 +296,6 @@ fn peers_part(peers: &[Peer]) -> String {
 fn keys_part(page: &KeyList) -> String {
     let mut keys = denied::all_keys(page);
     keys.sort_by_key(|(_, key)| Reverse(key.hits));
-    // Earlier releases list only their own keys.
     let whose = match page.members {
         Some(_) => "in the cluster",
         None => "at this member",
@@ -426,9 +425,8 @@ mod tests {
 
     #[test]
     fn keys_are_shown_as_the_member_names_them() {
-        // As release 0.2 sends it.
         let keys = json!([{"key": "user=alice", "used": 9, "limit": 10, "hits": 9, "hits_error": 0,
-                           "over_limit": 0, "dry_run": false}]);
+                           "over_limit": 0, "dry_run": false, "by_hand": false}]);
         let rule = json!({"rule": "api", "domain": "d", "keys": keys, "keys_held": 1,
                           "keys_denied": 0, "keys_banned": 0});
         let page = json!({"rules": [rule], "denied_within_s": 600});

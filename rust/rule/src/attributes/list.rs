@@ -58,7 +58,7 @@ pub struct Status {
     pub error: Option<String>,
     /// Warnings about the entries, and about their last change.
     pub warnings: Vec<String>,
-    /// The hashes of the list's earlier versions, oldest first. The follower warns if the list
+    /// The hashes of the list's earlier versions, oldest first. A member warns if the list
     /// reverts to one of them.
     pub earlier: Vec<u64>,
     /// Whether the member is not ready, because it still waits for the first version of the list.

@@ -122,10 +122,6 @@ const USUAL: [(&str, &str); 5] = [
     ("storage", "table_bytes state_file state_interval"),
 ];
 
-/// These sections also accept keys of earlier releases that have no effect, which would be poor
-/// suggestions.
-const WITH_IGNORED_KEYS: [&str; 2] = ["gossip", "storage"];
-
 /// A correct example of each value that is often written in another shape.
 #[rustfmt::skip]
 const FORMS: &[(&str, &str)] = &[
@@ -281,10 +277,9 @@ fn choices(section: &str, key: &str, known: &[&str]) -> String {
     let mut all = known.to_vec();
     all.sort_unstable();
     all.dedup();
-    let has_ignored_keys = WITH_IGNORED_KEYS.contains(&section);
     // The usual top-level keys are gabiond's. The Envoy module's filter has other keys.
     let has_usual_keys = section != TOP || known.contains(&"json_bind");
-    let is_large = has_usual_keys && (all.len() > KEYS_LISTED_MAX || has_ignored_keys);
+    let is_large = has_usual_keys && all.len() > KEYS_LISTED_MAX;
     let usual = if is_large { row(&USUAL, section) } else { None };
     let Some(usual) = usual else {
         return match row(FORMS, section) {
@@ -293,8 +288,7 @@ fn choices(section: &str, key: &str, known: &[&str]) -> String {
         };
     };
     let usual = Vec::from_iter(usual.split(' ').filter(|word| all.contains(word)));
-    // Searching only the usual keys avoids suggesting a key that has no effect.
-    let mut similar = if has_ignored_keys { usual.clone() } else { all };
+    let mut similar = all;
     similar.retain(|other| {
         let mut words = other.split('_');
         words.any(|word| key.split('_').any(|own| own == word))

@@ -224,26 +224,6 @@ impl<'d, 'p> MapReader<'d, 'p> {
         node.as_list()
     }
 
-    /// The texts of a list of scalars; a single scalar is a list of one.
-    pub fn texts(&mut self, key: &'static str) -> Option<Vec<&'d str>> {
-        let node = self.node(key)?;
-        if let Some(text) = node.as_text() {
-            return Some(vec![text]);
-        }
-        let items = self.list(key)?;
-        let mut texts = Vec::with_capacity(items.len());
-        for (index, item) in items.iter().enumerate() {
-            match item.as_text() {
-                Some(text) => texts.push(text),
-                None => {
-                    let path = format!("{}[{index}]", self.path_of(key));
-                    self.cursor.problems.expected(item, &path, "a single value");
-                }
-            }
-        }
-        Some(texts)
-    }
-
     /// A reader of a mapping below this one.
     pub fn map(&mut self, key: &'static str) -> Option<MapReader<'d, 'p>> {
         let node = self.node(key)?;

@@ -5,7 +5,7 @@ use crate::error::Place;
 use crate::limits::{MAX_DOCUMENT_BYTES, MAX_REPORTED_ERRORS};
 use crate::rule::{Algorithm, Mode, ValuePattern};
 use proptest::prelude::*;
-use values::{Nanos, Size};
+use values::{Nanos, OneOrMany, Size};
 use yaml::{Node, Value};
 
 fn errors(yaml: &str) -> Vec<String> {
@@ -328,9 +328,10 @@ fn the_typed_getters_check_kinds_and_ranges() {
         Some(Size(64 << 20))
     );
     assert_eq!(map.value::<Size<0, { u64::MAX }>>("huge"), None);
-    assert_eq!(map.texts("list"), Some(vec!["a", "b"]));
-    assert_eq!(map.texts("one"), Some(vec!["c"]));
-    assert_eq!(map.texts("bad"), Some(vec!["a"]));
+    let mut texts = |key| map.value::<OneOrMany<String>>(key).map(|all| all.0);
+    assert_eq!(texts("list").unwrap(), ["a", "b"]);
+    assert_eq!(texts("one").unwrap(), ["c"]);
+    assert_eq!(texts("bad"), None);
     assert_eq!(map.word("word", &["red", "blue"]), None);
     let mut sub = map.map("sub").unwrap();
     assert_eq!(sub.u64_in("x", 1..=1), Some(1));

@@ -7,7 +7,7 @@
 //! requests see it.
 //!
 //! The header word is 0 while no network is active, so that requests then pay one load. The buffers
-//! follow the rest of the table, where the nginx zones of release 0.2 have space for them.
+//! follow the rest of the table.
 //!
 //! A buffer has the IPv4 networks and then the IPv6 ones, each sorted by first address, length and
 //! time. So the last network that starts at or before an address either contains it, or lies inside

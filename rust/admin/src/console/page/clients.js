@@ -44,7 +44,7 @@ export function clientAction({ client, held }) {
     subject: client,
     effect:
       `Requests whose client address is ${isNetwork ? 'in it' : 'this one'} will be denied ` +
-      'wherever an enforced rule applies. Members of an earlier release ignore the ban.',
+      'wherever an enforced rule applies.',
     route: 'ban',
     parameters: { client },
     term: true,
