@@ -5,8 +5,8 @@
 //! it to its page. The adapter sends the [`Response`] with its own server.
 //!
 //! Some pages describe the whole cluster, although each member knows only its own requests. For
-//! those, the adapter first calls `question`, puts the result to the peers in a survey, and passes
-//! their answers to `read_surveyed`.
+//! such a page, the adapter first calls `question`, puts the result to the peers in a survey, and
+//! passes their answers to `read_surveyed`.
 
 pub mod inquiry;
 

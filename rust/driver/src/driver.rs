@@ -282,7 +282,7 @@ impl DriverHandle {
         answered.await.ok()
     }
 
-    /// Has the driver compare the lookups among these attributes with those of its peers, and
+    /// Has the driver compare the lookups among these attributes with its peers' lookups, and
     /// report differences.
     pub fn set_attributes(&self, attributes: Attributes) {
         self.shared.attributes.store(Arc::new(attributes));

@@ -25,7 +25,7 @@ pub(crate) struct Shared {
     pub(crate) registers: ArcSwap<Registers>,
     /// What the messages about lasting faults must know of the adapter.
     pub(crate) hosting: ArcSwap<Hosting>,
-    /// The policy's attributes. The loop compares their lookups with those of the peers.
+    /// The policy's attributes. The loop compares their lookups with the peers' lookups.
     pub(crate) attributes: ArcSwap<Attributes>,
     /// The hashes of the rules whose updates may wait longer under heavy load.
     pub(crate) deferrable: ArcSwap<BTreeSet<u64>>,

@@ -74,7 +74,7 @@ impl Compactor {
     }
 
     /// Once a second, takes the current digest of every origin that the store could retire, and
-    /// returns those to retire: none, unless at least [`MIN_ORIGINS`] are eligible.
+    /// returns the origins to retire: none, unless at least [`MIN_ORIGINS`] are eligible.
     pub(crate) fn review(
         &mut self,
         digests: BTreeMap<Origin, u64>,

@@ -137,8 +137,9 @@ impl Flow {
     }
 }
 
-/// All flows. This member's hits are filed under [`NO_ORIGIN`]. So are those of new origins beyond
-/// [`FLOWS_MAX`] flows, which can understate the bound, because they then share one member's cap.
+/// All flows. This member's hits are filed under [`NO_ORIGIN`]. So are the hits of new origins
+/// beyond [`FLOWS_MAX`] flows, which can understate the bound, because they then share one member's
+/// cap.
 #[derive(Debug, Default)]
 pub(crate) struct Flows {
     flows: BTreeMap<(RuleIdx, OriginIdx), Flow>,

@@ -108,7 +108,7 @@ pub(crate) struct Cells {
     origins: Origins,
     /// The departed origins whose counts are merged into one count per key, the archive.
     retired: Retired,
-    /// For limiters that have lost counts, the time until which those would have counted.
+    /// For limiters that have lost counts, the time until which the lost hits would have counted.
     losses: BTreeMap<u16, ClusterTime>,
     /// The (limiter, epoch) of the losses that the node's caller has yet to learn of.
     lost_epochs: BTreeSet<(u16, u64)>,

@@ -54,7 +54,7 @@ pub use tracked::{Tracked, billed_rules, counts_by, is_billed};
 const CLOCK_CHECK_MS: u64 = 60_000;
 
 /// Calls [`Sweep::over`] with the active rules and their counters. The adapter supplies it, since
-/// this crate does not hold those.
+/// this crate holds neither rules nor counters.
 pub type Sweeper = Box<dyn Fn(Sweep<'_>) + Send>;
 
 /// Entries of one lookup, which are to be named if their counters show usage.

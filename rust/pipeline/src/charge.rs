@@ -147,7 +147,7 @@ impl Batch {
             let action = Action::Decide { refused, slots };
             scaled::run(store, checks, charges, action, now)
         });
-        // Strikes go by the local verdicts, so they come before the owners' verdicts replace those.
+        // Strikes go by the local verdicts, so they come before the owners' verdicts replace them.
         // Bans are applied last, since they override both.
         self.strike(store, &rulings, &mut banned, now);
         overrule(&rulings, &self.checks, &mut self.charges, denied);

@@ -1,7 +1,7 @@
 //! Keeps the requests in flight that callers in other processes will end.
 //!
 //! gabiond answers a proxy's call, and does not see the request's response. Yet an admitted request
-//! can hold slots and reservations until it ends. gabiond keeps those under a *lease*, and returns
+//! can hold slots and reservations until it ends. gabiond keeps both under a *lease*, and returns
 //! its id to the caller. The id is that of the member (the lease's *issuer*) and 64 random bits. A
 //! lease ends in one of three ways:
 //!

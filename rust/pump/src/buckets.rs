@@ -225,7 +225,7 @@ impl Buckets {
     }
 
     /// Drops all bases, when the member continues under a new incarnation. Its earlier hits then
-    /// count as those of a peer.
+    /// count as a peer's hits.
     pub(crate) fn forget_bases(&mut self, tunables: &Tunables) {
         self.bases = Bases::new(tunables.bases_max);
     }
@@ -620,7 +620,7 @@ impl Buckets {
     }
 
     /// When a key is next replayed. It is `ZERO` while keys wait for the member to catch up, since
-    /// any turn may release those.
+    /// any turn may release the waiting keys.
     pub(crate) fn next_timer(&self) -> ClusterTime {
         if self.has_waiting_keys() {
             return ClusterTime::ZERO;

@@ -83,7 +83,8 @@ pub(crate) fn sum_hits<'e>(entries: impl Iterator<Item = &'e Entry>) -> i64 {
 }
 
 /// Subtracts refunds from a history. Each cancels the latest hits up to its own interval, and
-/// lowers the checkpoints that include those. Both are sorted by [`order`]. spec: bud-7
+/// lowers the checkpoints that include the cancelled hits. Both are sorted by [`order`].
+/// spec: bud-7
 pub(crate) fn cancel(history: &mut [Entry], refunds: &[Entry]) {
     for (refunded_in, refund) in refunds {
         let Record::Hits { hits: mut left, .. } = *refund else {

@@ -2,7 +2,7 @@
 //!
 //! The same configuration gives the same identities and digests on every member and in every
 //! version. Matching a descriptor and computing its key do not allocate. The crate counts nothing
-//! and does no I/O. Its terms are those of the glossary in `docs/concepts.md`.
+//! and does no I/O. It uses the terms of the glossary in `docs/concepts.md`.
 //!
 //! A rule passes through these forms:
 //!

@@ -74,8 +74,8 @@ const AT_ROWS: usize = AT_TAGS + ROWS;
 // fails if the row has gone to another key since it was read.
 /// The latest ban, or the reset that ended it: its start, and its length in seconds.
 const BAN: usize = 0;
-/// The strikes at this member: the time of the first, and their number. `REMOTE_STRIKES` has those
-/// at all peers.
+/// The strikes at this member: the time of the first, and their number. `REMOTE_STRIKES` has the
+/// strikes at all peers.
 const STRIKES: usize = 1;
 const REMOTE_STRIKES: usize = 2;
 /// The time of the latest denial at any member; 0 if there was none.

@@ -2,7 +2,7 @@
 //!
 //! nginx checks only a module's version and signature, which patched builds share with upstream.
 //! The build script records the name and the configure arguments of the nginx whose headers it
-//! used, and [`crate::config::flavour`] compares them with those of the running build.
+//! used, and [`crate::config::flavour`] compares them with the running build's name and arguments.
 
 use std::fs;
 

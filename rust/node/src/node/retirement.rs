@@ -45,7 +45,7 @@ impl Node {
     }
 
     /// Continues under another incarnation, as a live member must that was retired by mistake. The
-    /// counts so far become those of a departed origin, so [`Input::Own`] must start from 0. Peers
+    /// counts so far then belong to a departed origin, so [`Input::Own`] must start from 0. Peers
     /// see a restart.
     pub fn renew(&mut self, incarnation: u64, now: Now) {
         let old = self.cx.me;

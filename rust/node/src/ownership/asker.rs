@@ -25,8 +25,8 @@
 //! # Capacity
 //!
 //! A member has at most 65,536 asks and grants. Further requests lapse. From half that many parked
-//! requests, a request is denied if those parked for its key already want the whole limit. One key
-//! can therefore not cause its own lapse.
+//! requests, a request is denied if the requests parked for its key already want the whole limit.
+//! One key can therefore not cause its own lapse.
 //!
 //! A member that already has 16,384 asks makes each request ask for one claim at a time.
 // defines: exa-13

@@ -2,8 +2,8 @@
 //! spec: rep-8, rep-9
 //!
 //! Replies have no end marker, so a batch of partitions counts as finished when its rows stop
-//! arriving. Every peer may hold the rows of a third member, so those are fetched from one peer at
-//! a time. Otherwise a joining member would get each row from all of them.
+//! arriving. Every peer may hold the rows of a third member, so such rows are fetched from one peer
+//! at a time. Otherwise a joining member would get each row from all of them.
 
 use gabion_rule::Monotonic;
 use gabion_wire::Origin;

@@ -4,9 +4,9 @@
 //!
 //! A leaving member must not take counts with it. It publishes its pending rows, and finishes the
 //! snapshots that it is serving. It may also be the last holder of the counts of departed origins.
-//! It sends those to its *heir*: the newest peer that is not leaving too, which is likely to stay
-//! longest. It then waits for the acks for half its shutdown time, at most 5 s, and gives up on a
-//! peer after three retransmissions.
+//! It sends these counts to its *heir*: the newest peer that is not leaving too, which is likely to
+//! stay longest. It then waits for the acks for half its shutdown time, at most 5 s, and gives up
+//! on a peer after three retransmissions.
 // defines: rep-17
 
 use gabion_wire::Status;

@@ -75,7 +75,7 @@ impl Cells {
             }
         }
         // Each epoch group has a digest for each member that has counts on it. `sums_left` is the
-        // room for further digests, so those in use are subtracted.
+        // room for further digests, so the digests in use are subtracted.
         let sums = self.groups.iter().flatten().map(|s| s.origins.len() as u64);
         self.sums_left = self.sums_left.saturating_sub(sums.sum());
     }

@@ -37,7 +37,7 @@ const RECHECKS_PER_STEP: usize = 256;
 const LAST_SEEN_UNIT: Duration = Duration::from_nanos(1 << 30);
 
 /// Calls [`Look::at`] with the active rules, their counters and the cluster's time. The adapter
-/// supplies it, since this crate does not hold those.
+/// supplies it, since this crate holds neither rules nor counters.
 pub type Reader = Box<dyn Fn(Look<'_>) + Send>;
 
 /// A key whose level is to be read again, with what its request knew.

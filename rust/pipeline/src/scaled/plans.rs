@@ -5,7 +5,7 @@
 //! by its plan's row, and by what is reserved under any plan. Its hits are also charged to the rows
 //! of the key's other plans, up to their bursts, and a refund applies to all. So no debt is ever
 //! converted in place. A key that alternates between plans gets no more than the largest allows,
-//! and one that returns to a plan owes what it would have owed there. Beyond 8 plans at once, a
+//! and a key that returns to a plan owes what it would have owed there. Beyond 8 plans at once, a
 //! further one shares the row of the nearest.
 //!
 //! To find those rows again, each plan has a *marker*: one more row of the bucket, whose key holds

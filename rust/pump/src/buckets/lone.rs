@@ -1,7 +1,7 @@
 //! Skips the replay of a *lone* token bucket, whose own latest hits explain its debt. Most rows are
 //! lone, and a replay is costly, since it looks the key up in every interval of the history.
 //!
-//! Local hits cause no replay if those of the latest interval explain the row's debt, within the
+//! Local hits cause no replay if the latest interval's hits explain the row's debt, within the
 //! tolerance for checkpoints, and that debt is below half the burst and four intervals' refill.
 //! They do cause one if the row is new, if its rule has refunds, or if a replay has given the row a
 //! debt since the last turn that collected all hits.

@@ -204,8 +204,8 @@ impl<M: Mem> Counters for Joined<M> {
         self.parts.iter().any(|part| part.table.has_rows())
     }
 
-    /// Each table records the number of the last rebuild of reset keys. The lowest number is the
-    /// one that all tables have had.
+    /// Each table records the number of the last rebuild of reset keys. All tables have had the
+    /// rebuild with the lowest number.
     fn rebuilds(&self) -> u64 {
         self.parts
             .iter()

@@ -165,7 +165,7 @@ impl Pump {
             is_same[usize::from(to)] = old.plan == new.plan;
         }
         // The node keeps removed limiters at positions after the configured ones. The pump drops
-        // its bases and waiting totals for those.
+        // its bases and waiting totals for the removed limiters.
         let is_configured = |rule| usize::from(rule) < specs.len();
         self.bases
             .renumber(renumbering, is_configured, self.tunables.bases_max);

@@ -97,8 +97,8 @@ impl Case {
                     return Err(format!("key {n} denied with {used} used"));
                 }
                 let mut left = 0;
-                // Every row may hold an unfinished claim; they become available once those are
-                // stale.
+                // Every row may hold an unfinished claim; the rows become available once the claims
+                // are stale.
                 let now = (rows > view.done.len()).then_some(0);
                 for wait_ns in now.into_iter().chain([10 * SECOND_NS]) {
                     left += use_up(table, 0, key(*n), NOW + wait_ns)?;

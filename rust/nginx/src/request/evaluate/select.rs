@@ -280,8 +280,8 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         self.with_attributes_given(&[], f)
     }
 
-    /// As `with_attributes`, but the `given` values override those at their indices. Costs use this
-    /// for values from before a redirect.
+    /// As `with_attributes`, but the `given` values override the values at their indices. Costs use
+    /// this for values from before a redirect.
     #[inline(always)]
     pub(super) fn with_attributes_given<'s, T>(
         &'s self,
