@@ -115,7 +115,7 @@ const SETTINGS: &str = "\
 gossip: {bind: '127.0.0.1:1', peers: [a]} | discovery: {static: [10.0.0.2:7946]}
 gossip: {bind: '127.0.0.1:1', static: [a]} | belongs to the top-level section discovery
 gossip: {bind: '127.0.0.1:1', limits: []} | belongs at the top level
-gossip: {bind: '127.0.0.1:1', queue: 1} | the usual keys are bind, cluster_id,
+gossip: {bind: '127.0.0.1:1', queue: 1} | expected one of: auth_key_file, bind,
 gossip: 127.0.0.1:1 | write gossip: {bind:
 discovery: [a] | write discovery: {static:
 peers: [a] | discovery.static
