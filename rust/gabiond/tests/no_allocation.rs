@@ -61,8 +61,11 @@ fn member() -> Member {
         attributes:\n  ip: {client_address: {trusted_proxies: [127.0.0.1], ipv6_prefix: 64}}\n  \
         id: {capture: {from: path, pattern: \"/a/{}/*\"}}\n  \
         group: {lookup: {from: id, values: {one: acme, two: umbrella}}}\n";
-    let settings = "response_headers: off\ndynamic_metadata: off\nobserve: {sample: 1}\n\
-                    log: {denials: 1000}\nstorage: {table_bytes: 4MiB}\n";
+    // The counter secret selects the keys of a flag at 50%. A lone member's secret is random, but
+    // a cluster's name gives the same secret in every run.
+    let settings = "gossip: {bind: '127.0.0.1:0', cluster_id: test}\n\
+                    response_headers: off\ndynamic_metadata: off\nobserve: {sample: 1}\n\
+                    log: {denials: 1000}\nstorage: {table_bytes: 4MiB, state_file: off}\n";
     let config = Config::parse("test", &format!("{settings}{rules}"), &Variables::default());
     let mut config = config.unwrap();
     // The clock starts on the hour, so that no window ends during a test.
