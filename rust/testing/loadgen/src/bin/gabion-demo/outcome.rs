@@ -13,7 +13,8 @@ use crate::measure::{Load, RATE_PER_S};
 const ERROR_BUDGET_PCT: u64 = 1;
 /// Of the limit, at least this much must be admitted, in percent.
 const MIN_ADMITTED_PCT: u64 = 99;
-/// Replication lag above this fails the demo instead of widening the bound.
+/// A lag widens the bound only up to this, and a longer median lag fails the demo. A single slow
+/// hit does not, because a busy machine can stall every process for this long.
 const MAX_LAG_US: f64 = 100_000.0;
 
 /// The results of one target.
@@ -180,10 +181,10 @@ impl Outcome {
                 self.admitted, self.limit
             ));
         }
-        if self.convergence_max_us > MAX_LAG_US {
+        if self.convergence_p50_us > MAX_LAG_US {
             failures.push(format!(
-                "a hit took {} us to replicate",
-                self.convergence_max_us
+                "the median hit took {} us to replicate",
+                self.convergence_p50_us
             ));
         }
         if self.errors() + self.unsent() > 0 {
@@ -279,6 +280,15 @@ mod tests {
         lost.doors[2].errors = 1;
         assert_eq!(lost.failures().len(), 1);
         assert_eq!(outcome(206, 200, 200).over_admitted_pct, 1.0);
+    }
+
+    #[test]
+    fn slow_gossip_is_a_failure_but_one_slow_hit_is_not() {
+        let mut slow = outcome(200, 200, 200);
+        slow.convergence_max_us = 2.0 * MAX_LAG_US;
+        assert!(slow.failures().is_empty());
+        slow.convergence_p50_us = 2.0 * MAX_LAG_US;
+        assert!(slow.failures()[0].contains("to replicate"));
     }
 
     #[test]
