@@ -7,6 +7,9 @@ use crate::served::envoy;
 
 /// How far a count may rise above its record.
 const TOLERANCE: f64 = 1.05;
+/// A figure is the difference from a proxy without the module. The misses of that proxy alone vary
+/// by this much between runs, which is more than the tolerance of a small figure.
+const MISSES_NOISE: f64 = 35.0;
 
 /// A figure's name, its instructions and its misses. A change that lowers a count updates its
 /// record, and `docs/performance.md`. The gossip thread shares the simulated caches, and is busy
@@ -52,13 +55,13 @@ fn held_to(records: &[Record], figures: Vec<Figure>) -> Result<Vec<Figure>, Benc
     }));
     for &(name, instructions, misses) in records {
         let of_misses = crate::callgrind::name_of_misses(name);
-        let misses = misses.map(|misses| (&*of_misses, misses));
-        for (name, record) in std::iter::once((name, instructions)).chain(misses) {
+        let misses = misses.map(|misses| (&*of_misses, misses * TOLERANCE + MISSES_NOISE));
+        for (name, most) in std::iter::once((name, instructions * TOLERANCE)).chain(misses) {
             let found = figures.iter_mut().find(|figure| figure.name == name);
             let Some((Some(value), figure)) = found.map(|figure| (figure.value, figure)) else {
                 return Err(BenchError::Void(format!("there is no figure \"{name}\"")));
             };
-            let bar = Bar::AtMost((record * TOLERANCE).round());
+            let bar = Bar::AtMost(most.round());
             *figure = Figure::barred(name, value, figure.unit, bar);
         }
     }
@@ -80,10 +83,10 @@ mod tests {
     }
 
     #[test]
-    fn a_count_may_rise_by_a_twentieth() {
-        assert_eq!(holds(1_050.0, 105.0), [Some(true), Some(true), None]);
+    fn a_count_may_rise_by_a_twentieth_and_misses_also_by_their_noise() {
+        assert_eq!(holds(1_050.0, 140.0), [Some(true), Some(true), None]);
         assert_eq!(holds(1_051.0, 90.0), [Some(false), Some(true), None]);
-        assert_eq!(holds(900.0, 106.0), [Some(true), Some(false), None]);
+        assert_eq!(holds(900.0, 141.0), [Some(true), Some(false), None]);
     }
 
     #[test]
