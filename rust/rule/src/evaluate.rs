@@ -156,12 +156,12 @@ impl RuleTable {
         environment: &mut impl Environment,
         aside: &mut Aside,
     ) {
-        if normal_form::displaces(self, rule, values)
-            && self.evaluate(rule, values, environment).is_ok()
-        {
+        // The status is ignored. A rule that was skipped before the response must not be charged
+        // after it, although the rule that displaced it has nothing to do by then.
+        let mut before_response = || self.evaluate_with(rule, values, environment, true);
+        if normal_form::displaces(self, rule, values) && before_response().is_ok() {
             aside.note(self, rule);
-        } else if lists::is_awaited_by(self, rule)
-            && self.evaluate(rule, values, environment) == Err(Dropped::Unreadable)
+        } else if lists::is_awaited_by(self, rule) && before_response() == Err(Dropped::Unreadable)
         {
             aside.note_awaited(self, rule);
         }
@@ -171,19 +171,31 @@ impl RuleTable {
     ///
     /// # Errors
     /// Why the rule does not apply.
-    #[inline(never)]
+    #[inline(always)]
     pub fn evaluate(
         &self,
         rule: RuleIdx,
         values: &(impl Values + ?Sized),
         environment: &mut impl Environment,
     ) -> Result<Applies, Dropped> {
+        self.evaluate_with(rule, values, environment, false)
+    }
+
+    /// As [`RuleTable::evaluate`]. With `ignores_status`, the request counts as having no status.
+    #[inline(never)]
+    fn evaluate_with(
+        &self,
+        rule: RuleIdx,
+        values: &(impl Values + ?Sized),
+        environment: &mut impl Environment,
+        mut ignores_status: bool,
+    ) -> Result<Applies, Dropped> {
         // A plain rule has no flag, condition or tier, and is not an enabled `match: request` rule.
         // Its attribute names were never resolved, so it cannot be evaluated against a request.
         if self.is_plain(rule) {
             return Err(Dropped::Unreadable);
         }
-        self.run_step(rule, values, environment, &mut false)
+        self.run_step(rule, values, environment, &mut ignores_status)
     }
 
     /// Evaluates one rule on its own. `lacks_status` remembers that the request has no `status`, so
@@ -202,7 +214,12 @@ impl RuleTable {
         let mut counted = Counted::Now;
         // The common case, with no status, flag or `charge`, skips the cold function.
         if step.has_charge || step.has_flag || !*lacks_status {
-            counted = self.check_phase_and_flag(rule, status(), values, environment)?;
+            let status = if *lacks_status {
+                Found::Absent
+            } else {
+                status()
+            };
+            counted = self.check_phase_and_flag(rule, status, values, environment)?;
         }
         check_conditions(step, values)?;
         // The common key is one attribute without a pattern or fallback, and needs no array of

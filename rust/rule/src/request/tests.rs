@@ -430,6 +430,8 @@ impl Oracle<'_> {
     fn gather(&self, sent: &Sent, before: &mut Vec<RuleIdx>) -> Gathered {
         let mut out = Gathered::default();
         let mut applies = Vec::new();
+        let mut without_status = sent.clone();
+        without_status.insert("status", Some(""));
         for at in 0..self.policy.len() {
             let rule = &self.policy[at];
             if rule.domain != "d" || rule.mode == "disabled" {
@@ -439,9 +441,9 @@ impl Oracle<'_> {
                 Ok(found) => applies.push(found),
                 Err(why) => drop(out.1.insert(RuleIdx::try_from(at).unwrap(), why)),
             }
-        }
-        for found in &applies {
-            if !before.contains(&found.rule) {
+            if let Ok(found) = self.alone(at, &without_status)
+                && !before.contains(&found.rule)
+            {
                 before.push(found.rule);
             }
         }

@@ -179,6 +179,24 @@ fn a_deferred_charge_is_checked_before_the_response_and_counted_after() {
 }
 
 #[test]
+fn a_rule_that_was_skipped_before_the_response_is_not_charged_after_it() {
+    let member = Member::start(
+        "limits:
+- {name: office, domain: d, match: request, descriptors: [], mode: unlimited,
+   only_if: [{site: office}], replaces: [served]}
+- {name: failed, domain: d, match: request, descriptors: [{key: user}], rate: 9r/y,
+   only_if: [{path: /login}], last: true, charge: {after: response, status: [401]}}
+- {name: served, domain: d, match: request, descriptors: [{key: user}], rate: 9r/y,
+   charge: {after: response, status: [200]}}",
+    );
+    for (request, hits) in [("site=office", 0), ("path=/login", 0), ("path=/other", 1)] {
+        assert_eq!(member.code(&format!("d user=ann,{request}")), OK);
+        assert_eq!(member.code(&format!("d user=ann,{request},status=200")), OK);
+        assert_eq!(member.counts("served")["hits"], hits, "{request}");
+    }
+}
+
+#[test]
 fn a_request_is_explained_rule_by_rule() {
     let member = Member::start(POLICY);
     let rules = explain(&member, "user=u,path=/health");
