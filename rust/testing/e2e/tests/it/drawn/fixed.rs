@@ -47,6 +47,7 @@ cases! {
     credential_is_shown,
     delay_paces_gabiond,
     delayed_waiter_keeps_replacement,
+    dry_run_counts_suspended_plan,
     dry_run_queue_seats_part_of_batch,
     error_page_counts_as_get,
     exact_bucket_keeps_hits_and_reservations,

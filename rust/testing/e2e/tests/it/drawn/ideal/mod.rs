@@ -15,7 +15,7 @@ mod stale;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::policy::{Customers, EDGE, Policy, Rule};
+use super::policy::{Customers, EDGE, Policy, Rule, Source};
 use super::scenario::{Client, Member, Request, Scenario, Setup, Site, Step};
 use super::scenario::{DAY_S, LATE_S};
 use counter::{Counter, Span};
@@ -340,11 +340,16 @@ impl Ideal {
         }
     }
 
-    /// A bucket holds a key only to the nearest limit that it can count. spec: pol-26
+    /// A bucket holds a key only to the nearest limit that it can count. A member refuses a policy
+    /// whose own values give a concurrency rule a limit beyond 32 bits. spec: pol-26
     fn require_countable_quotas(&self) -> Result<(), Skip> {
+        let is_inline = self.policy.source == Source::Values;
         let mut rules = self.members.iter().flat_map(|own| self.rules_at(*own));
-        let has_bucket = rules.any(|rule| rule.burst.is_some() && rule.limit_from.is_some());
-        match has_bucket && self.customers.values().any(|row| row.quota >> 32 > 0) {
+        let needs_32_bits = rules.any(|rule| {
+            let is_narrow = rule.burst.is_some() || (is_inline && rule.concurrency.is_some());
+            is_narrow && rule.limit_from.is_some()
+        });
+        match needs_32_bits && self.customers.values().any(|row| row.quota >> 32 > 0) {
             true => Err(Skip::InDoubt),
             false => Ok(()),
         }

@@ -40,7 +40,7 @@ impl Ideal {
     }
 
     /// That of the narrowest network, and the latest of those.
-    fn standing_of_address(&self, address: &str) -> Option<Standing> {
+    pub(super) fn standing_of_address(&self, address: &str) -> Option<Standing> {
         let around = self
             .networks
             .iter()

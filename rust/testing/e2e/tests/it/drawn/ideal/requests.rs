@@ -249,8 +249,8 @@ impl Ideal {
             let rule = &check.rule;
             let is_counted = match ruling {
                 Ruling::Exempt => rule.counts() && rule.burst.or(rule.concurrency).is_none(),
-                // A dry run only reports a ban by hand.
-                Ruling::Closed => rule.is_dry_run() && check.limit != Some(0),
+                // A dry run only reports a ban by hand or a limit of 0.
+                Ruling::Closed => rule.is_dry_run(),
                 _ => true,
             };
             // A ban by hand charges no overdraft, also in a dry run. spec: ban-12
@@ -443,11 +443,12 @@ impl Ideal {
     fn settle(&mut self, open: &Open, ending: Ending) {
         let request = &open.request;
         let is_charged_later = |rule: &Rule| rule.charge.is_some() && !rule.reserve;
-        // gabiond selects those rules anew, among themselves, for the call that has the status.
+        // gabiond selects the rules anew for the call that has the status.
         let mut anew = Vec::new();
         if request.at.is_gabiond() && !request.is_for_site {
-            let rules = self.rules_at(request.at).filter(|r| is_charged_later(r));
+            let rules = self.rules_at(request.at).filter(|rule| rule.domain == EDGE);
             anew = select(rules, &self.attributes(&request.client), self.flag_is_on());
+            anew.retain(|check| is_charged_later(&check.rule));
         }
         for Hold { check, is_stale } in &open.holds {
             let rule = &check.rule;
@@ -520,7 +521,12 @@ impl Ideal {
         outcome.checks.extend(held);
         // A limit that denies later does not hide the upstream's status. spec: slt-16
         let status = match (open.request.location, status) {
-            (Location::Accel, Some(DENIED_LATER)) => Some(200),
+            (Location::Accel, Some(DENIED_LATER)) => {
+                // No rule denies an exempt client.
+                let standing = self.standing_of_address(&open.request.client.address);
+                require(standing != Some(Standing::Exempt))?;
+                Some(200)
+            }
             _ => status,
         };
         let ending = status.map_or(Ending::HungUp, |status| Ending::Answered { status, cost });
