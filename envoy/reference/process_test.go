@@ -69,6 +69,8 @@ func start(t testing.TB, variable string, env []string, args ...string) *process
 	}
 	log := must(os.CreateTemp(t.TempDir(), "log"))
 	defer log.Close()
+	// In the system's state directory, one test would find the counts of another.
+	env = append([]string{"STATE_DIRECTORY=" + t.TempDir()}, env...)
 	cmd := &exec.Cmd{Path: path, Args: args, Env: env, Stdout: log, Stderr: log}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	must(0, cmd.Start())
