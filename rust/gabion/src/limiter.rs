@@ -183,6 +183,7 @@ impl Limiter {
     ///
     /// A running request with a reservation is charged its estimate, and no later cost.
     pub fn shutdown(&self, timeout: Duration) -> bool {
+        #[cfg(feature = "exact")]
         if let Some(reservations) = &self.0.reservations {
             reservations.abandon_all();
         }

@@ -11,7 +11,6 @@ use gabion_observe::unmatched::Sender;
 use gabion_support::watch::Watch;
 
 use super::Limiter;
-use super::admission::Reservations;
 use super::inner::Inner;
 use super::settings::{Settings, Source};
 use crate::cluster::{Cluster, STANDALONE};
@@ -162,7 +161,7 @@ impl Builder {
         };
         let loaded = self.settings.read(&self.source)?;
         let loader = self.source.loader();
-        let mut inner = Inner::start(
+        let inner = Inner::start(
             self.settings,
             loader,
             loaded,
@@ -170,7 +169,6 @@ impl Builder {
             samples,
             Sender::Program,
         )?;
-        inner.reservations = Some(Reservations::default());
         let inner = Arc::new(inner);
         // Answer the questions that the admin APIs of peers put to all members.
         inner.runtime.respond_for(&inner);

@@ -18,6 +18,7 @@ use gabion_rule::Rule;
 use gabion_support::sync::lock;
 use serde_json::Value;
 
+#[cfg(feature = "exact")]
 use super::admission::Reservations;
 use super::attributes::Attributes;
 use super::decider::{Decider, Reporter};
@@ -45,6 +46,7 @@ pub(crate) struct Inner {
     /// The channel to the thread that reloads. It is set if the policy's files are watched.
     pub(super) follower: OnceLock<mpsc::Sender<ReloadRequest>>,
     /// `None` in a proxy, which ends all its requests before it stops.
+    #[cfg(feature = "exact")]
     pub(super) reservations: Option<Reservations>,
 }
 
@@ -105,7 +107,8 @@ impl Inner {
             config: Mutex::new(Config { settings, loader }),
             lent: OnceLock::new(),
             follower: OnceLock::new(),
-            reservations: None,
+            #[cfg(feature = "exact")]
+            reservations: matches!(sender, Sender::Program).then(Reservations::default),
         })
     }
 
