@@ -265,6 +265,12 @@ impl Ownership {
         self.roster.set_ready(is_ready, is_opening);
     }
 
+    /// Says whether this member is starting, and still waits for a listed peer to answer. It then
+    /// leaves the keys to the present owners, if there are any. spec: exa-3
+    pub fn set_awaits_peer(&mut self, awaits_peer: bool) {
+        self.roster.set_awaits_peer(awaits_peer);
+    }
+
     /// Borrows the asker and the ledger apart from what they share.
     fn parts<'s>(
         &'s mut self,

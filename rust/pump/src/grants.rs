@@ -230,9 +230,7 @@ impl Grants {
             self.note_gauge(event, now);
             self.ownership.handle(event, books, times);
         }
-        let is_ready = self.is_ready && !self.is_leaving;
-        self.ownership
-            .set_ready(is_ready, books.m.node.is_opening_channels());
+        self.report_readiness(books.m.node, books.pump.phase());
         for command in std::mem::take(&mut self.commands) {
             self.execute(command, books, times);
         }
@@ -266,6 +264,16 @@ impl Grants {
         self.recent = recent;
         self.follow_attempts();
         rulings
+    }
+
+    /// Tells the protocol what decides whether this member becomes an owner. spec: exa-3
+    fn report_readiness(&mut self, node: &Node, phase: Phase) {
+        let is_ready = self.is_ready && !self.is_leaving;
+        self.ownership
+            .set_ready(is_ready, node.is_opening_channels());
+        // The phase `Warm` has a time limit, so a peer that is down is not awaited for ever.
+        let awaits_peer = phase == Phase::Warm && node.awaited_peers().next().is_some();
+        self.ownership.set_awaits_peer(awaits_peer);
     }
 
     /// Makes the protocol restart after a stall, or if a peer has given up on this member. Others

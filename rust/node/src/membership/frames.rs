@@ -129,7 +129,14 @@ impl Membership {
         let Some(peer) = link.peer.as_mut() else {
             return Ok(false);
         };
+        let is_first = peer.window.ack(0).is_none();
         peer.window.accept(header)?;
+        // The peer drops a status that overtakes the hello which verifies this member, and its
+        // first frame shows that it has that hello. No channel opens without the status, so waiting
+        // for the first retransmission (240 ms) could leave exact keys without an owner.
+        if is_first && link.tx.has_status_in_flight() {
+            link.status.resend();
+        }
         link.status.is_absent = header.version < gabion_wire::VERSION;
         link.rx.received(header.seq, header.wants_ack(), now, &cx.t);
         self.heard(link_id, cx);

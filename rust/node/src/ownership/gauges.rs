@@ -220,9 +220,9 @@ impl Gauges {
             }
             self.drop_stale(member, books);
         }
-        // A member becomes an owner only after it has heard from all peers, and each peer sends its
-        // gauges before it answers a greeting. So all gauges are here.
-        if !self.is_complete && roster.is_owner() && books.has_slots() && roster.is_answered() {
+        // A member qualifies as an owner only after it has heard from all peers, and each peer
+        // sends its gauges before it answers a greeting. So all gauges are here.
+        if !self.is_complete && books.has_slots() && roster.is_qualified() && roster.is_answered() {
             self.is_complete = true;
             // If the earlier driver left marks, the sweep waits. The marks keep new requests from
             // overtaking the queued ones until those have been queued again. spec: que-8

@@ -74,6 +74,8 @@ pub(crate) struct Roster {
     is_ready: bool,
     /// Whether some peer's channel is not open yet.
     is_opening: bool,
+    /// Whether this member is starting, and still waits for a listed peer to answer.
+    awaits_peer: bool,
     /// Whether this member offers itself as an owner, by putting itself in its own view.
     is_owner: bool,
     /// Whether the view must be computed again.
@@ -122,8 +124,10 @@ impl Roster {
         self.peers.keys().copied()
     }
 
-    pub(super) fn is_owner(&self) -> bool {
-        self.is_owner
+    /// Whether this member may be an owner. It must have heard from all peers, since any may hold
+    /// grants.
+    pub(super) fn is_qualified(&self) -> bool {
+        self.is_ready && (self.is_owner || self.has_heard_from_all())
     }
 
     pub(crate) fn rules(&self) -> &BTreeSet<u64> {
@@ -209,9 +213,27 @@ impl Roster {
         self.is_opening = is_opening;
     }
 
-    /// A member becomes an owner once it has heard from all peers, since any may hold grants.
+    pub(super) fn set_awaits_peer(&mut self, awaits_peer: bool) {
+        self.awaits_peer = awaits_peer;
+    }
+
+    /// Whether this member should not become an owner yet, although it may.
+    ///
+    /// A silent peer may be running, and ignore this member until its discovery lists it. That peer
+    /// could not ask for this member's keys, and no other owner would answer for them. But the peer
+    /// may also be down, so no rule is left without an owner for its sake. spec: exa-3
+    fn leaves_keys_to_peers(&self) -> bool {
+        self.awaits_peer && self.rules.iter().all(|name| self.has_other_owner(*name))
+    }
+
+    /// Whether a peer offers itself as an owner for the rule with this wire name.
+    fn has_other_owner(&self, name: u64) -> bool {
+        let mut peers = self.peers.iter();
+        peers.any(|(id, peer)| peer.view.contains(id) && peer.rules.contains(&name))
+    }
+
     fn review_role(&mut self) {
-        let is_owner = self.is_ready && (self.is_owner || self.has_heard_from_all());
+        let is_owner = self.is_qualified() && (self.is_owner || !self.leaves_keys_to_peers());
         if self.is_owner != is_owner {
             self.is_owner = is_owner;
             self.is_stale = true;

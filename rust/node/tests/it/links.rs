@@ -25,13 +25,13 @@ fn a_link_that_comes_back_sends_what_changed_and_no_more() {
     net.run(20 * SECOND);
     let sent = |net: &Net| net.members[0].node.stats().rows_out;
     let before = sent(&net);
+    // Reordered frames would be presumed lost and resent, in numbers that depend on the seed.
+    net.delay_ns = (MS, MS);
     net.cut.clear();
     net.run(1_100 * MS);
     let missing = (0..6_000).filter(|k| !net.all_see(0, key(*k), e, 1 + u64::from(k % 10 == 0)));
     assert_eq!(missing.count(), 0);
-    // Frames are reordered here, so a few are presumed lost and resent.
-    let sent = sent(&net) - before;
-    assert!((600..=1_000).contains(&sent), "what changed: {sent}");
+    assert_eq!(sent(&net) - before, 600, "what changed");
     net.run(5 * SECOND);
     assert_eq!(net.members[0].node.stats().rows_repaired, 0);
 }

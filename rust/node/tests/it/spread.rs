@@ -126,6 +126,8 @@ fn a_broken_link_is_no_obstacle_and_nobody_announces_it() {
 fn a_leaving_member_sends_its_last_counts() {
     let mut net = forwarding_cluster(6, 15, Fanout::Members(1));
     let epoch = net.epoch(&minute());
+    // A frame that arrives after the leave message would bring its link up until it times out.
+    net.delay_ns = (MS, MS);
     net.own(2, 0, key(1), epoch, 11);
     net.handle(2, Input::Leave);
     net.run(500 * MS);

@@ -23,6 +23,17 @@ fn a_cluster_answers_as_one_limiter() {
     assert!(sum.lapsed > 0 && sum.parked > 10 * sum.lapsed, "{sum}");
 }
 
+// spec: exa-3
+#[test]
+fn a_join_beside_another_join_or_a_leave_causes_no_lapse() {
+    // In 5,822 a member leaves while a new channel opens. In the others, two members join, and the
+    // first ignores the second until its discovery lists it.
+    for seed in [4_022, 4_756, 5_512, 5_822, 9_886] {
+        let lapsed = run(seed, None).map(|tally| tally.lapsed);
+        assert_eq!(lapsed, Ok(0), "./tools/sim --exact --replay {seed}");
+    }
+}
+
 #[test]
 fn each_injected_bug_is_found_by_its_checker() {
     for &(bug, name, checkers) in Bug::ALL {
@@ -106,4 +117,17 @@ fn a_dead_owner_causes_lapses_for_less_than_a_second() {
         "{lapses:?}"
     );
     assert_eq!((world.violation(), world.report().denied), (None, 0));
+}
+
+// spec: exa-3
+#[test]
+fn members_that_start_beside_a_silent_peer_have_an_owner_before_they_are_ready() {
+    let mut world = World::new(WorldConfig::calm(1, 3, vec![fixed(5, HOUR).exact()]));
+    world.apply(Fault::Partition { side: 1 << 2 });
+    world.run_until(3 * SECOND);
+    for n in 0..16 {
+        world.request(n % 2, 0, 1, 1);
+    }
+    world.run_for(SECOND);
+    assert_eq!((world.lapses_ns(), world.report().admitted), (None, 5));
 }
