@@ -140,6 +140,35 @@ impl World {
         });
         let firsts: Vec<u64> = firsts.collect();
         self.truth.void_from(&firsts, life);
+        self.lose_counts_expired_early(member, before);
+    }
+
+    /// A step back from `before` revives the epochs that the fast clock had ended. The member may
+    /// have expired its hits in those epochs, and then only a peer can return them. No peer has
+    /// them if the member was cut off, or was too far ahead for its rows to be accepted. Hits that
+    /// any member still holds must converge as usual. spec: time-5
+    fn lose_counts_expired_early(&mut self, member: usize, before: ClusterTime) {
+        let state = &self.members[member];
+        let now = state.clock.cluster(self.now_ns);
+        let mut lost = Vec::new();
+        for (rule, key) in self.truth.counters() {
+            let plan = self.plan(rule);
+            let live = u64::from(plan.live_epochs());
+            let first_live = plan.epoch_of(now).saturating_sub(live - 1);
+            let last_ended = plan.epoch_of(before).saturating_sub(live);
+            for (epoch, truth) in self.truth.epochs(rule, key, first_live..=last_ended) {
+                if state.own(rule, key, epoch) >= truth.of(state.life) {
+                    continue;
+                }
+                let mut peers = self.members.iter().filter(|m| m.index != member && !m.gone);
+                if !peers.any(|peer| peer.remote(rule, key, epoch) >= truth.others(peer.life)) {
+                    lost.push((rule, key, epoch));
+                }
+            }
+        }
+        for (rule, key, epoch) in lost {
+            self.truth.void(rule, key, epoch);
+        }
     }
 
     fn change_leader(&mut self, member: usize) {

@@ -149,6 +149,15 @@ impl Truth {
         }
     }
 
+    /// Marks one epoch of (rule, key) as ambiguous, because some of its hits were discarded.
+    pub(crate) fn void(&mut self, rule: RuleIdx, key: Key, epoch: u64) {
+        if let Some(epochs) = self.counters.get_mut(&(rule, key))
+            && let Some(truth) = epochs.get_mut(&epoch)
+        {
+            truth.ambiguous = true;
+        }
+    }
+
     /// How many (rule, key, epoch) there are, from `floors[rule]` on.
     pub fn rows_from(&self, floors: &[u64]) -> u64 {
         let rows = self.counters.iter().map(|((rule, _), epochs)| {

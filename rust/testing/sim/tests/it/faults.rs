@@ -1,7 +1,7 @@
 //! Each kind of fault on its own, with explicit expected counts.
 
 use gabion_sim::World;
-use gabion_sim::config::{Fault, MS, SECOND, WorldConfig};
+use gabion_sim::config::{Fault, MS, Plant, SECOND, WorldConfig};
 use gabion_sim::network::{Delay, LinkDelay};
 use gabion_sim::swarm::fixed;
 
@@ -231,5 +231,40 @@ fn own_counts_dropped_after_a_backward_step_return_from_a_peer() {
     let config = gabion_sim::scenario::parse("own counts".as_ref(), world).unwrap();
     if let Err(found) = gabion_sim::run::run(config) {
         panic!("{found}");
+    }
+}
+
+// Member 2 is cut off and 14 s ahead, so it expires hits of a 10 s window before it steps back.
+// spec: time-5
+#[test]
+fn a_member_that_was_alone_and_over_a_window_ahead_converges() {
+    if let Err(found) = gabion_sim::run::run_seed(4087, Plant::None) {
+        panic!("{found}");
+    }
+}
+
+// spec: time-5
+#[test]
+fn hits_that_a_fast_clock_expired_are_excused_only_if_no_peer_has_them() {
+    for (is_cut_off, kept) in [(false, 5), (true, 0)] {
+        let mut world = World::new(WorldConfig::calm(1, 3, vec![fixed(100, 30 * SECOND)]));
+        world.run_for(2 * SECOND);
+        let key = gabion_sim::member::key(0, 1);
+        let epoch = world.member(2).now(world.now_ns()).cluster.as_nanos() / (30 * SECOND);
+        if is_cut_off {
+            world.apply(Fault::Partition { side: 0b100 });
+        }
+        assert_eq!(hits(&mut world, 2, 5), 5);
+        world.run_for(SECOND);
+        assert_eq!(world.member(2).own(0, key, epoch), 5);
+        world.apply(Fault::ClockStep {
+            member: 2,
+            by_ns: HOUR.cast_signed(),
+        });
+        world.run_for(MS);
+        assert_eq!(world.member(2).own(0, key, epoch), 0, "the hits expired");
+        settled(&mut world);
+        assert_eq!(views(&world), [kept; 3]);
+        assert_eq!(world.truth.epoch(0, key, epoch).ambiguous, is_cut_off);
     }
 }
