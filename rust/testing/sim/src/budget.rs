@@ -7,8 +7,9 @@
 //!
 //! - Frames without faults: `L * (30 + min(a, 1000) + R/12) + f/2 + 10`. A hit causes at most one
 //!   send round, and a round one frame per link. That doubles with per-link delays, where
-//!   reordering looks like loss. The other terms cover heartbeats, digests and non-urgent rows
-//!   (30), acknowledgements (`f/2`) and repair (`R/12`).
+//!   reordering looks like loss. Without them, one frame is added for each frame that the network
+//!   reorders that far. The other terms cover heartbeats, digests and non-urgent rows (30),
+//!   acknowledgements (`f/2`) and repair (`R/12`).
 //! - Frames always: `packets_per_second + L * (300 + R/4) + f`.
 //! - Bytes without faults: `70 * frames + L * (20 * a + 30 * R)`. Always: every frame at the
 //!   maximum size.
@@ -16,6 +17,8 @@
 //! - Memory: 128 bytes per row (a cell, an index slot and up to 12 origins), 16 KiB per (rule,
 //!   epoch) that is live or expiring (a segment of cells, one of origins and an index page), and
 //!   704 KiB of empty segments kept for reuse.
+
+use std::collections::{BTreeMap, VecDeque};
 
 use gabion_node::Fanout;
 use gabion_node::limits::GRACE_EPOCHS;
@@ -33,6 +36,11 @@ const EXPIRY_EPOCHS: u64 = 2;
 const COUNTERS_MAX: usize = 50_000;
 /// The frame size that [`Plant::FatFrames`] accounts for.
 const FAT_BYTES: usize = 1_150;
+/// A frame is taken for lost if a frame this many places behind it arrives first. spec: link-9
+const LOSS_GAP_FRAMES: usize = 3;
+/// How many of a link's latest frames are watched for that: as many as may await an ack.
+/// spec: link-8
+const WATCHED_FRAMES: usize = 64;
 
 /// Memory of emptied segments that a store keeps for reuse: 64 of cells, 64 of origins.
 const SPARE_BYTES: u64 = 704 << 10;
@@ -49,6 +57,35 @@ pub(crate) struct Traffic {
     pub(crate) heard: u64,
     pub(crate) admitted: u64,
     admitted_before: u64,
+    /// Frames that the network has reordered so far that they look lost.
+    overtaken: u64,
+    overtaken_before: u64,
+}
+
+/// When the latest frames of each link arrive, by (sender, receiver), in the order of sending.
+#[derive(Default)]
+pub(crate) struct Arrivals(BTreeMap<(usize, usize), VecDeque<u64>>);
+
+impl Arrivals {
+    /// Records a frame, and returns how many earlier frames it makes look lost by arriving first.
+    fn overtake(&mut self, from: usize, to: usize, now_ns: u64, delay_ns: u64) -> u64 {
+        let frames = self.0.entry((from, to)).or_default();
+        while frames.len() >= WATCHED_FRAMES || frames.front().is_some_and(|at| *at <= now_ns) {
+            frames.pop_front();
+        }
+        let arrival_ns = now_ns.saturating_add(delay_ns);
+        let far_ahead = frames.len().saturating_sub(LOSS_GAP_FRAMES - 1);
+        let mut overtaken = 0;
+        for earlier_ns in frames.iter_mut().take(far_ahead) {
+            if *earlier_ns > arrival_ns {
+                // A frame is taken for lost only once, so it now counts as arrived.
+                *earlier_ns = now_ns;
+                overtaken += 1;
+            }
+        }
+        frames.push_back(arrival_ns);
+        overtaken
+    }
 }
 
 /// Budgets of one member for one second.
@@ -75,6 +112,12 @@ impl World {
         traffic.bytes += u64::try_from(length).unwrap_or(0);
     }
 
+    /// Counts the frames that a frame with this delay overtakes, since their rows are sent again.
+    pub(crate) fn account_delay(&mut self, from: usize, to: usize, delay_ns: u64) {
+        let overtaken = self.arrivals.overtake(from, to, self.now_ns, delay_ns);
+        self.members[from].traffic.overtaken += overtaken;
+    }
+
     /// `budget`: what each member sent in the last second, and what it holds.
     pub(crate) fn check_budgets(&mut self) {
         let rows = self.rows_that_may_count();
@@ -96,6 +139,7 @@ impl World {
             let mut traffic = self.members[member].traffic;
             self.members[member].traffic = Traffic {
                 admitted_before: traffic.admitted,
+                overtaken_before: traffic.overtaken,
                 ..Traffic::default()
             };
             if forwards {
@@ -142,8 +186,9 @@ impl World {
         let always = tunables.packets_per_second + links * (300 + rows / 4) + heard;
         let longest = u64::try_from(MAX_FRAME_BYTES).unwrap_or(u64::MAX);
         let (frames, bytes) = if calm {
-            let rounds = admitted.min(1_000) * self.frames_per_round();
-            let frames = links * (30 + rounds + rows / 12) + heard / 2 + 10;
+            let rounds = admitted.min(1_000);
+            let resent = self.frames_resent(traffic, links * rounds);
+            let frames = links * (30 + rounds + rows / 12) + resent + heard / 2 + 10;
             (frames, 70 * frames + links * (20 * admitted + 30 * rows))
         } else {
             (always, always * longest)
@@ -156,9 +201,17 @@ impl World {
         }
     }
 
-    /// Frames per link and send round. Reordered frames are taken for lost and resent. spec: link-9
-    fn frames_per_round(&self) -> u64 {
-        if self.config.links.is_empty() { 1 } else { 2 }
+    /// The frames that repeat rows, besides the `first_frames` of the send rounds. Reordered frames
+    /// are taken for lost and resent. spec: link-9
+    ///
+    /// The ordinary delays reorder frames too, if they vary by more than three rounds take. A
+    /// repeat can be overtaken in turn, so no multiple of the hits describes that traffic.
+    fn frames_resent(&self, traffic: &Traffic, first_frames: u64) -> u64 {
+        if self.config.links.is_empty() {
+            traffic.overtaken + traffic.overtaken_before
+        } else {
+            first_frames
+        }
     }
 
     /// Rows that some member may still hold, or `None` when they cannot be counted.
@@ -184,5 +237,18 @@ impl World {
             floors.push(floor(gabion_rule::RuleIdx::try_from(rule).unwrap_or(0)));
         }
         Some(self.truth.rows_from(&floors) + self.truth.slot_rows())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frame_is_overtaken_once_and_only_from_three_places_behind() {
+        let mut arrivals = Arrivals::default();
+        let overtaken = [50, 10, 10, 10, 10].map(|delay_ns| arrivals.overtake(0, 1, 0, delay_ns));
+        assert_eq!(overtaken, [0, 0, 0, 1, 0]);
+        assert_eq!(arrivals.overtake(0, 2, 0, 1), 0, "another link");
     }
 }

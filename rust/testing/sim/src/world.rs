@@ -128,6 +128,8 @@ pub struct World {
     pub(crate) sweeps: bool,
     /// Recent admissions, for the `bound` checker.
     pub(crate) recent: crate::bound::RecentHits,
+    /// Frames under way, for the `budget` checker.
+    pub(crate) arrivals: crate::budget::Arrivals,
     /// The control commands given so far.
     pub(crate) commands: Vec<AcceptedCommand>,
     pub(crate) parked: parked::Parked,
@@ -182,6 +184,7 @@ impl World {
             hit_from_outside: false,
             sweeps: true,
             recent: Default::default(),
+            arrivals: Default::default(),
             commands: Vec::new(),
             parked: Default::default(),
             rng: rng.fork(2),
@@ -462,6 +465,9 @@ impl World {
         let mut copies = self.network.send(self.now_ns, from, to, &bytes);
         let cut = self.network.stats.cut > cuts;
         self.record_sent((from, to), &bytes, cut, &copies);
+        if let Some(copy) = copies.first() {
+            self.account_delay(from, to, copy.delay_ns);
+        }
         if self.config.plant == Plant::TwiceFrames {
             self.account(from, &bytes);
             copies.extend(self.network.send(self.now_ns, from, to, &bytes));

@@ -387,3 +387,11 @@ fn peers_relay_around_a_one_way_link() {
     assert_eq!(world.known(1, 0, 1), 25, "relayed by the others");
     settled(&mut world);
 }
+
+// Frames leave 1.3 ms apart and take 20 to 60 ms, so most are overtaken and resent. spec: link-9
+#[test]
+fn a_burst_that_the_network_reorders_stays_within_the_budget() {
+    if let Err(found) = gabion_sim::run::run_seed(5228, gabion_sim::config::Plant::None) {
+        panic!("{found}");
+    }
+}
