@@ -33,6 +33,7 @@
 //!   so the faster rounds that report a burst understate the burst.
 //! - Up to L / (2 n) remote hits on a key that has no row in the local table, until the turn after
 //!   the key's first local hit.
+//! - Hits that a member drops as too far ahead while clocks still disagree (time-5).
 //! - Hits that were unpublished when a member crashed.
 //! - Hits that were admitted because the table was full. Statistics count these.
 //! - Differences in peer sets, limits or error budgets. Each member reports according to its own.

@@ -6,7 +6,9 @@
 use std::collections::VecDeque;
 
 use gabion_admit::Plan;
+use gabion_node::limits::FUTURE_EPOCHS_MAX;
 use gabion_node::{Fanout, share_hits};
+use gabion_pump::Phase;
 use gabion_rule::{Key, Pace, RuleIdx, Sliding};
 
 use crate::config::SECOND;
@@ -23,6 +25,8 @@ struct Hit {
     rule: RuleIdx,
     key: Key,
     life: Life,
+    /// The epoch by the clock of the member that admitted it.
+    epoch: u64,
     hits: u64,
 }
 
@@ -59,11 +63,13 @@ impl World {
     /// `bound`, for a hit that `member` just admitted and that is already in the truth.
     pub(crate) fn check_bound(&mut self, member: usize, rule: RuleIdx, key: Key, hits: u32) {
         let (at_ns, life) = (self.now_ns, self.members[member].life);
+        let now = self.members[member].clock.cluster(at_ns);
         self.recent.push(Hit {
             at_ns,
             rule,
             key,
             life,
+            epoch: self.plan(rule).epoch_of(now),
             hits: u64::from(hits),
         });
         let config = &self.config.rules[usize::from(rule)];
@@ -126,7 +132,9 @@ impl World {
             if own == 0 {
                 continue;
             }
-            let may = self.unseen(member, other.index, rule, key, limit).min(own);
+            let unseen = self.unseen(member, other.index, rule, key, limit);
+            let refused = self.refused_as_future(member, other.life, rule, key, &epochs);
+            let may = unseen.saturating_add(refused).min(own);
             allowed += may;
             why += &format!("{may} of member {}'s {own}; ", other.index);
         }
@@ -139,6 +147,40 @@ impl World {
         let outside = (of(me.life) + heard).saturating_sub(used);
         why += &format!("{dead} of earlier incarnations; {outside} not in the table yet");
         (allowed + dead + outside, why)
+    }
+
+    /// The hits of `life` in `epochs` that a starting `member` dropped as too far ahead.
+    /// spec: time-5
+    ///
+    /// Clocks that are split evenly stay apart for 3 s while a listed member is silent (time-8).
+    /// The slower member acknowledges the rows that it drops, so no staleness covers them, and it
+    /// enters their epoch later. It is not ready during that wait. A ready member has no excuse.
+    fn refused_as_future(
+        &self,
+        member: usize,
+        life: Life,
+        rule: RuleIdx,
+        key: Key,
+        epochs: &std::ops::RangeInclusive<u64>,
+    ) -> u64 {
+        let me = &self.members[member];
+        if let Phase::Ready(_) = me.pump.phase() {
+            return 0;
+        }
+        let plan = self.plan(rule);
+        let skew_epochs = self.config.node.max_skew_ns.div_ceil(plan.epoch_ns());
+        let now = me.clock.cluster(self.now_ns);
+        let mut refused = 0;
+        for hit in &self.recent.hits {
+            if (hit.rule, hit.key, hit.life) != (rule, key, life) || !epochs.contains(&hit.epoch) {
+                continue;
+            }
+            let then = now.saturating_sub(self.now_ns - hit.at_ns);
+            if hit.epoch > plan.epoch_of(then) + skew_epochs.min(FUTURE_EPOCHS_MAX) {
+                refused += hit.hits;
+            }
+        }
+        refused
     }
 
     /// How many of `other`'s hits may not have reached `member`.

@@ -2,7 +2,7 @@
 
 use gabion_rule::ClusterTime;
 use gabion_sim::World;
-use gabion_sim::config::{Keys, Load, MS, SECOND, WorldConfig};
+use gabion_sim::config::{Keys, Load, MS, Plant, SECOND, WorldConfig};
 use gabion_sim::member::key;
 use gabion_sim::swarm::fixed;
 
@@ -77,4 +77,13 @@ fn ten_idle_members_report_a_bound_of_one_hit_per_peer() {
         "{admitted}"
     );
     assert_eq!(world.violation(), None);
+}
+
+// Four clocks are tied and wait for a silent fifth member. Meanwhile the slowest drops a peer's
+// hits as future, and then enters their epoch. spec: time-5, time-8
+#[test]
+fn hits_dropped_while_a_starting_cluster_is_tied_are_outside_the_bound() {
+    if let Err(found) = gabion_sim::run::run_seed(9977, Plant::None) {
+        panic!("{found}");
+    }
 }
