@@ -73,12 +73,11 @@ impl Repairer {
                     self.restart_full_lists();
                 }
             }
-            // A full list is costly, so a peer gets at most one per keepalive interval.
-            LinkEvent::WantsDigests
-                if session.last_list_at == Monotonic::ZERO
-                    || now >= session.last_list_at + cx.t.idle_heartbeat_ns =>
-            {
-                session.last_list_at = now.max(Monotonic::from_nanos(1));
+            // A full list is costly, so a peer gets one per keepalive interval on average. It may
+            // get two in a row, because a member that joins with a wrong clock rejects the first
+            // list, and asks again after its step 50 ms later. spec: time-5
+            LinkEvent::WantsDigests if session.lists_paced_at <= now + cx.t.idle_heartbeat_ns => {
+                session.lists_paced_at = session.lists_paced_at.max(now) + cx.t.idle_heartbeat_ns;
                 self.list_all(link_id, forwards);
             }
             _ => {}

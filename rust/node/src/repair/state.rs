@@ -120,8 +120,8 @@ pub(super) struct Session {
     pub(super) answers: VecDeque<(u16, u64)>,
     /// Whether this peer has been asked for the digests of all origins.
     pub(super) asked: bool,
-    /// When the peer's last request for all digests was honoured; 0 for never.
-    pub(super) last_list_at: Monotonic,
+    /// When the peer's next list of all digests would be due, if those lists were evenly paced.
+    pub(super) lists_paced_at: Monotonic,
     /// The digest list that is being sent.
     pub(super) list: Option<List>,
     /// The peer's requests, in order of arrival.

@@ -185,6 +185,32 @@ fn a_newcomer_with_a_wrong_clock_frees_no_quota() {
     }
 }
 
+// The newcomer asks a peer for all digests when it joins, and again after its clock step. New keys
+// meanwhile outnumber the counts that the peers offered, so it takes no second snapshot.
+// spec: time-5
+#[test]
+fn a_newcomer_fetches_the_counts_that_its_wrong_clock_rejected() {
+    let short = sliding(10, 2 * MINUTE, MINUTE, Sliding::Live);
+    let rules = [short, fixed(10, 30 * 24 * HOUR)];
+    let mut trial = cluster(3, 2, &rules);
+    burst(&mut trial, 0, 3);
+    burst(&mut trial, 1, 4);
+    trial.run_for(SECOND);
+    trial.replace_unprobed(2, HOUR.cast_signed());
+    // The first snapshot is over, and the step is yet to come.
+    trial.run_for(50 * MS);
+    for key in 0..10 {
+        trial.request(0, &[(1, key, 1)]);
+    }
+    trial.run_for(300 * MS);
+    assert_eq!(trial.world().known(2, 0, 0), 7);
+}
+
+#[test]
+fn a_newcomer_with_a_wrong_clock_is_ready_with_the_counts_of_a_short_window() {
+    assert_eq!(Workload::new(9_256).run().findings.first(), None);
+}
+
 #[test]
 fn hits_before_a_clock_correction_create_no_debt() {
     let errors = [HOUR, 5 * SECOND, MINUTE, 10 * MINUTE, 365 * 24 * HOUR].map(|ns| ns as i64);
