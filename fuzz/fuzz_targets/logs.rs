@@ -4,16 +4,6 @@
 #![no_main]
 #![allow(dead_code)] // the files hold more than their parsers
 
-// What the files import from the library.
-extern crate self as gabion;
-
-#[path = "../../rust/gabion/src/http_request/path.rs"]
-mod path;
-
-mod http_request {
-    pub(crate) use crate::path::normalized as normalized_path;
-}
-
 #[path = "../../rust/gabiond/src/replay"]
 mod replay {
     mod limits;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use gabion_driver::bound_json;
 use gabion_lists as lookups;
 use gabion_pipeline::stats::{Cause, LEFT_OUT, RuleCounts, Tally};
-use gabion_rule::{Overdraft, RuleIdx};
+use gabion_rule::RuleIdx;
 use gabion_table::TableStats;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{Value, json};
@@ -174,7 +174,7 @@ pub(crate) fn rule_for(
         "bucket_ms": window.map(|(_, ns)| ns / 1_000_000),
         "pace": rule.pace.word(),
         "exact": Exactness::of(rules, exact, index).map(|exact| exact.json()),
-        "overdraft": rule.overdraft != Overdraft::Off,
+        "overdraft": rule.overdraft.is_stated(),
         "error_budget_ppm": rule.error_budget_ppm(),
         "capacity_keys": limit.capacity(),
         "last_match_unix_s": instance.last_match_s(index),

@@ -85,7 +85,8 @@ impl Plan {
         self
     }
 
-    pub(crate) fn is_billed(&self) -> bool {
+    /// See [`Plan::billed`].
+    pub fn is_billed(&self) -> bool {
         match self {
             Plan::Window(window) => window.is_billed,
             Plan::Gcra(bucket) => bucket.is_billed,

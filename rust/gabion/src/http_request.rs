@@ -5,7 +5,6 @@
 //! [`Field`] is defined here, in one place.
 
 mod needs;
-mod path;
 #[cfg(feature = "tower")]
 mod peer;
 
@@ -14,7 +13,6 @@ use std::borrow::Cow;
 use gabion_rule::normal_form;
 
 pub use needs::{Needs, descriptors};
-pub use path::normalized as normalized_path;
 #[cfg(feature = "tower")]
 pub use peer::peer_ip;
 
@@ -64,15 +62,14 @@ pub enum Field {
     Path,
 }
 
-/// What routes the request to its handler. That decides how a path is normalized: two spellings
-/// must give the same value exactly if they reach the same handler.
+/// What routes the request to its handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Router {
-    /// Envoy, which has normalized the path as far as it is configured to.
+    /// Envoy.
     Envoy,
-    /// A Rust framework, which decodes a path but neither merges slashes nor resolves dots.
+    /// A Rust framework.
     Library,
-    /// A server behind a proxy, which is assumed to normalize as nginx does.
+    /// A server behind a proxy.
     Unknown,
 }
 
@@ -98,7 +95,8 @@ impl Field {
     ///
     /// A host is put in lower case, and loses any dot at its end. Behind a proxy it also loses its
     /// port and the brackets of an IPv6 address. The tower layer removes the port itself, and its
-    /// keys keep the brackets. A method is put in upper case only if the router is unknown.
+    /// keys keep the brackets. A method is put in upper case only if the router is unknown. A path
+    /// stays as it was sent, since rules examine it themselves.
     #[inline]
     pub fn value(self, text: &[u8], router: Router) -> Cow<'_, [u8]> {
         match (self, router) {
@@ -108,8 +106,6 @@ impl Field {
             }
             (Field::Host, _) => normal_form::host(text).into(),
             (Field::Method, Router::Unknown) => text.to_ascii_uppercase().into(),
-            (Field::Path, Router::Library) => path::decoded(text),
-            (Field::Path, Router::Unknown) => path::normalized(text),
             _ => text.into(),
         }
     }

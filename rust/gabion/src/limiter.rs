@@ -23,6 +23,7 @@ pub(crate) mod admission;
 #[cfg(feature = "exact")]
 mod amounts;
 mod attributes;
+mod budget;
 mod builder;
 mod clock;
 mod decider;

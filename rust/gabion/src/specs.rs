@@ -42,7 +42,18 @@ impl TableSpecs {
     /// All rules, in configuration order.
     pub fn of(rules: &RuleTable) -> Self {
         let all = (0..=RuleIdx::MAX).take(rules.rules().len());
-        Self::of_subset(rules, all, Mode::counts)
+        let mut specs = Self::of_subset(rules, all, Mode::counts);
+        // A budget records a cost that does not fit, so its token bucket must be able to owe as
+        // much again as it holds.
+        for subs in [&mut specs.table, &mut specs.pump] {
+            for (spec, rule) in subs.iter_mut().zip(rules.rules()) {
+                if rule.may_become_budget() {
+                    let fill_ns = rule.algorithm.period_ns();
+                    spec.plan = spec.plan.map_bucket(|plan| plan.with_backlog(fill_ns));
+                }
+            }
+        }
+        specs
     }
 
     /// Describes the rules in `order`. If `needs_rows` is false for a rule's mode, the rule keeps

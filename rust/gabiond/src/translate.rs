@@ -36,6 +36,7 @@ impl Responder {
         // Envoy's calls have a `hits_addend` of 1 by default, so only more than that states a cost.
         let mut states_cost = default_hits > 1;
         let mut descriptors = SmallVec::<[Descriptor<'_>; Call::INLINE_DESCRIPTORS]>::new();
+        let mut has_promise = false;
         let mut later_entries = &all_entries[..];
         for (position, descriptor) in request.descriptors.iter().enumerate() {
             let (entries, rest) = later_entries.split_at(descriptor.entries.len());
@@ -46,6 +47,9 @@ impl Responder {
                 Selection::Rules
             } else if position >= self.bounds.max_descriptor_count {
                 fail_open(Cause::TooManyDescriptors);
+                Selection::Nothing
+            } else if promises_status(entries) {
+                has_promise = true;
                 Selection::Nothing
             } else {
                 self.selection_of(&request.domain, descriptor, &mut fail_open)
@@ -62,6 +66,7 @@ impl Responder {
             domain: &request.domain,
             descriptors: &descriptors,
             states_cost,
+            promises_status: has_promise,
             reference: self.reference.as_ref().map(|reference| &reference.mode),
         })
     }
@@ -95,6 +100,12 @@ impl Responder {
             None => Selection::Rules,
         }
     }
+}
+
+/// Whether a descriptor is its caller's promise to report the response's status in a later call.
+#[inline]
+fn promises_status(entries: &[Entry<'_>]) -> bool {
+    matches!(entries, [(b"gabion_will_report", b"status")])
 }
 
 /// A descriptor's entries as the pipeline takes them.

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use gabion_observe::events::Events;
 use gabion_rule::RuleTable;
-use gabion_rule::blocked_proxies::BlockList;
 use gabion_rule::lists::{Followed, List, Snapshot, Status};
 use gabion_support::sync::lock;
 
@@ -19,7 +18,7 @@ use super::directory::Lock;
 use super::feed::{Feed, Need};
 use super::former::FormerFile;
 use super::handoff::{Handoff, MemoryFile};
-use super::log::{self, Log};
+use super::log::Log;
 use super::reader::{Reader, Reading, Refusal};
 use super::staleness::Staleness;
 use super::{Occasion, unix_ms};
@@ -91,12 +90,6 @@ pub(super) struct Follower {
     retired: Vec<Arc<Snapshot>>,
     log: Log,
     events: Option<Arc<Events>>,
-    /// Set if a rule denies the addresses in the list.
-    block_list: Option<BlockList>,
-    /// The revision of the block list at the last check.
-    block_list_revision: u64,
-    /// The warning that the block list covers a trusted proxy, as of that revision.
-    blocked_proxy: Option<String>,
     /// Tracks which keys requests have looked up while the list was out of date. It is shared with
     /// [`crate::Followers`], which saves it at a reload or a shutdown, since this thread may be
     /// blocked in a poll then.
@@ -118,9 +111,6 @@ impl Follower {
         let mut follower = Follower {
             log: Log::new(lookup, events.cloned()),
             events: events.cloned(),
-            block_list: None,
-            block_list_revision: 0,
-            blocked_proxy: None,
             staleness: Arc::new(Mutex::new(Staleness::new(lookup))),
             store: Store::new(lookup, reader.fingerprint()),
             reader,
@@ -141,7 +131,6 @@ impl Follower {
             follower.log.awaited(occasion);
         }
         follower.publish(follower.record.confirmed_ms, None);
-        follower.block_list = BlockList::of(rules, lookup.attribute);
         follower
     }
 
@@ -280,29 +269,9 @@ impl Follower {
         } else if is_current && !feed.is_poll_due(self.need()) {
             lock(&self.staleness).end();
         }
-        self.check_proxies();
         self.publish(confirmed_ms, failure);
         if self.list.is_missing() && is_settled && !self.is_awaited {
             self.log.missing(self.list.status().error.as_deref());
-        }
-    }
-
-    /// Warns while this list of networks makes `mode: deny` or a tier of 0 apply to an address in
-    /// `trusted_proxies` or nginx's `set_real_ip_from`, unless those trust every address. Published
-    /// block lists often have the private networks, and would deny a balancer's health checks.
-    ///
-    /// The proxies can come from another lookup, so the check is repeated when any of the lists
-    /// changes.
-    fn check_proxies(&mut self) {
-        let Some(block_list) = &self.block_list else {
-            return;
-        };
-        let revision = block_list.revision();
-        if std::mem::replace(&mut self.block_list_revision, revision) != revision {
-            self.blocked_proxy = block_list.warning();
-            if let Some(warning) = &self.blocked_proxy {
-                log::blocks_proxy(self.name(), warning);
-            }
         }
     }
 
@@ -493,8 +462,7 @@ impl Follower {
     /// - lack more than half of a sample of the last entries' keys; or
     /// - have the digest of one of the 32 versions before.
     ///
-    /// The status shows the warning for an hour, or until the next change. A block list can also
-    /// get a lasting warning from [`Follower::check_proxies`].
+    /// The status shows the warning for an hour, or until the next change.
     // defines: lkp-9
     fn note_change(&mut self, old: &Snapshot, new: &Snapshot) {
         let earlier = &mut self.record.earlier;
@@ -549,7 +517,6 @@ impl Follower {
     fn publish(&self, confirmed_ms: u64, failure: Option<String>) {
         let record = &self.record;
         let mut warnings = record.warnings.clone();
-        warnings.extend(self.blocked_proxy.clone());
         if let Some((text, at_ms)) = &record.change
             && unix_ms().abs_diff(*at_ms) < CHANGE_SHOWN_MS
         {

@@ -33,8 +33,7 @@ use std::time::{Duration, Instant, SystemTime};
 use gabion_observe::billing;
 use gabion_observe::events::Events;
 use gabion_rule::attributes::Attributes;
-use gabion_rule::blocked_proxies::BlockList;
-use gabion_rule::lists::{followed, list_of};
+use gabion_rule::lists::followed;
 use gabion_rule::policy::PolicyError;
 use gabion_rule::{Place, RuleTable};
 use gabion_support::heap;
@@ -157,7 +156,6 @@ impl Followers {
         drop(settled);
         let _ = all_settled.recv_timeout(patience);
         // This comes after the wait, since the trusted proxies can come from a followed lookup.
-        check_written_lists(rules);
         Followers {
             wakers,
             staleness,
@@ -178,18 +176,6 @@ impl Followers {
     pub fn take_copies(&self) {
         for waker in &self.wakers {
             let _ = waker.try_send(()); // one message is enough
-        }
-    }
-}
-
-/// Warns about each block list that would deny a trusted proxy, if the list is written in the
-/// policy. A list with a source gets this check from its follower.
-fn check_written_lists(rules: &RuleTable) {
-    for lookup in rules.attributes().attributes().iter() {
-        if list_of(lookup).is_some_and(|list| list.source.is_none())
-            && let Some(warning) = BlockList::of(rules, lookup).and_then(|list| list.warning())
-        {
-            log::blocks_proxy(&lookup.name, &warning);
         }
     }
 }

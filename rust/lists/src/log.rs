@@ -19,11 +19,6 @@ const REPEAT: Duration = Duration::from_secs(60);
 /// The words with which messages say what happens to the rules of a lookup without entries.
 pub const WITHOUT_COPY: &str = "its rules apply their highest tier, or limit nobody";
 
-/// Warns that a block list covers a trusted proxy.
-pub(super) fn blocks_proxy(name: &str, warning: &str) {
-    tracing::warn!(event = "lookup_blocks_proxy", "lookup {name}: {warning}");
-}
-
 /// The last failure that was logged.
 struct LoggedFailure {
     why: String,

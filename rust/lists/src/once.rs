@@ -5,7 +5,6 @@
 
 use gabion_observe::masking::masked_message;
 use gabion_rule::RuleTable;
-use gabion_rule::blocked_proxies::BlockList;
 use gabion_rule::lists::{Followed, Status, followed};
 
 use super::feed;
@@ -36,16 +35,6 @@ pub fn load_once(rules: &RuleTable, sources: Sources) -> Vec<Result<Loaded, Stri
     for lookup in followed(rules.attributes().attributes()) {
         let result = load(&Reader::new(rules, lookup), lookup, sources);
         results.push(result.map_err(|why| format!("lookup {}: {why}", lookup.name)));
-    }
-    // Whether a block list covers a trusted proxy can depend on any of the lists, so this check
-    // comes last.
-    for lookup in rules.attributes().attributes().iter() {
-        if let Some(warning) = BlockList::of(rules, lookup).and_then(|list| list.warning()) {
-            results.push(Ok(Loaded {
-                notes: Vec::new(),
-                warnings: vec![format!("lookup {}: {warning}", lookup.name)],
-            }));
-        }
     }
     results
 }

@@ -149,6 +149,10 @@ impl Batch {
         if !check.is_queued || check.is_refused() || check.ban == BanState::Banned {
             return false;
         }
+        let is_held_by_others = found.charge.verdict.retry_after_ns == HELD_WAIT_NS;
+        if check.awaits_only_attempts && !(check.reserves() && is_held_by_others) {
+            return false;
+        }
         let together = Check {
             hits: hits_with(&self.checks, check),
             ..*check

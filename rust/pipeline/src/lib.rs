@@ -31,6 +31,7 @@ pub mod clients;
 mod descriptor;
 pub mod exact;
 mod finding;
+pub mod former_keys;
 pub mod idle;
 pub mod leases;
 pub mod lifecycle;
@@ -85,6 +86,10 @@ pub trait Rules {
     fn generation(&self, rule: RuleIdx) -> u32;
     /// What an operator set a flag to; `None` for its default.
     fn flag(&self, flag: FlagIdx) -> Option<Share>;
+    /// Whether a request stays under its former key. See [`former_keys`].
+    fn keeps_former_key(&self, _rule: RuleIdx, _former: Key, _key: Key) -> bool {
+        false
+    }
     /// Where a rule's counters are.
     #[inline]
     fn locate(&self, rule: RuleIdx) -> Location {
@@ -170,6 +175,10 @@ pub struct Check {
     pub is_trial: bool,
     /// Set if its rule has `notify`, which raises an event when a key reaches a share of its limit.
     pub notifies: bool,
+    /// Set by an adapter that decides it from local counts and without a queue, whatever its rule.
+    pub stays_local: bool,
+    /// Set if its rule's queue is [implied](gabion_rule::queue::Queue::is_implied).
+    awaits_only_attempts: bool,
     /// Set by [`Batch::apply`] if the key's owner grants the quota.
     is_exact: bool,
     /// Set if it waits in a queue for its slot. The life cycle takes that slot before the decision,
@@ -214,6 +223,8 @@ impl Check {
             ban: BanState::Off,
             is_trial: false,
             notifies: false,
+            stays_local: false,
+            awaits_only_attempts: false,
             is_exact: false,
             is_turned_away: false,
             is_seated: false,

@@ -9,6 +9,7 @@ use std::cmp::Reverse;
 use std::hint::cold_path;
 
 use gabion_admit::headers::Shown;
+use gabion_rule::address_keys::AddressForm;
 use gabion_rule::billed::may_be_billed;
 use gabion_rule::{Applies, ClusterTime, Counted, Dropped, Mode, RuleIdx, RuleTable};
 use gabion_table::limits::CHARGES_MAX;
@@ -42,6 +43,7 @@ pub struct Sole {
     pub location: Location,
     /// Replaces the rule's own limit.
     limit: Option<u32>,
+    address: AddressForm,
 }
 
 impl Sole {
@@ -53,13 +55,12 @@ impl Sole {
         limit: Option<u32>,
     ) -> Option<Sole> {
         // Under a rule that may be billed, selection also records the key's customer.
-        let is_sole = table.value_hasher(rule).is_some()
-            && !table.is_rare(rule)
-            && !may_be_billed(table, rule);
+        let is_sole = !table.is_rare(rule) && !may_be_billed(table, rule);
         is_sole.then_some(Sole {
             rule,
             location,
             limit,
+            address: table.sole_entry(rule)?,
         })
     }
 }
@@ -134,6 +135,11 @@ impl Batch {
         generation: u32,
         value: &[u8],
     ) -> Option<Check> {
+        // Only selection finds the key of an address that is not hashed as it is.
+        if sole.address.may_change(value) {
+            std::hint::cold_path();
+            return None;
+        }
         let applies = Applies {
             rule: sole.rule,
             key: self.key_states.key(

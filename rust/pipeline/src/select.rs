@@ -9,15 +9,15 @@ use std::hint::cold_path;
 use std::net::IpAddr;
 
 use gabion_rule::billed::name_customer;
+use gabion_rule::block_lists;
 use gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES;
 use gabion_rule::lists::is_awaited_by;
-use gabion_rule::normal_form::displaces;
 use gabion_rule::own_limits::{self, OwnLimit, is_deferred};
 use gabion_rule::price;
 use gabion_rule::program::{Environment, KeyStates, KnownFlags, Program};
 use gabion_rule::{
-    Applies, Aside, Dropped, Entries, FlagIdx, Key, KeyHasher, Meter, Mode, RuleIdx, RuleTable,
-    Scan, Share, Values,
+    Applies, Aside, Dropped, Entries, FlagIdx, Key, KeyHasher, Meter, Mode, Rule, RuleIdx,
+    RuleTable, Scan, Share, Values,
 };
 use gabion_table::Overdraft;
 use smallvec::SmallVec;
@@ -96,6 +96,10 @@ impl<R: Rules> Environment for Scene<'_, R> {
 
     fn flag(&mut self, flag: FlagIdx) -> Option<Share> {
         self.flags.get(flag, || self.rules.flag(flag))
+    }
+
+    fn keeps_former_key(&self, rule: RuleIdx, former: Key, key: Key) -> bool {
+        self.rules.keeps_former_key(rule, former, key)
     }
 
     #[inline(always)]
@@ -330,17 +334,9 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
 
     /// Selects one `match: request` rule if it applies.
     pub fn rule_by_attributes(&mut self, rule: RuleIdx, values: &impl Values) {
-        let rules = self.scene.rules;
-        let table = rules.table();
-        match table.evaluate(rule, values, &mut self.scene) {
-            // The rule applies but overrides nothing, so it is not noted in `aside`. A rule
-            // overrides only if its `only_if` holds for the values as given, and not just for their
-            // normal form.
-            Ok(applies) if !table.any_aside() || !displaces(table, rule, values) => {
-                self.selected.push(rules, applies, self.cost, values);
-            }
-            result => self.add_with(rule, result, values),
-        }
+        let table = self.scene.rules.table();
+        let result = table.evaluate(rule, values, &mut self.scene);
+        self.add_with(rule, result, values);
     }
 
     /// Selects a rule whose descriptor matches `entries`, if its flag and conditions allow it.
@@ -358,7 +354,9 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         let table = rules.table();
         match result {
             Ok(applies) => {
-                self.aside.note(table, rule);
+                if table.any_aside() && table.lifts_others(rule, values) {
+                    self.aside.note(table, rule);
+                }
                 self.selected.push(rules, applies, self.cost, values);
             }
             Err(why) => {
@@ -399,6 +397,18 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     pub fn key_of_value(&mut self, rule: RuleIdx, value: &[u8]) -> Option<Key> {
         let table = self.scene.rules.table();
         table.key_of_sole_value(rule, value, &mut self.scene)
+    }
+
+    /// Removes this descriptor's checks of the rules without `match` that name fewer than its
+    /// `entries`. In a list of descriptors, such a rule is meant for the one that has only its keys.
+    #[cold]
+    pub fn keep_whole_matches(&mut self, entries: usize) {
+        let table = self.scene.rules.table();
+        let is_partial = |rule: &Rule| rule.is_match_implied && rule.descriptors.len() < entries;
+        self.selected.checks.retain(|check| {
+            check.descriptor != self.cost.descriptor
+                || !table.rule(check.rule).is_some_and(is_partial)
+        });
     }
 
     /// Keeps [`Batch::run`] from charging the request, because the adapter has more to do first.
@@ -469,6 +479,9 @@ fn push_with_options(
     let table = rules.table();
     let index = applies.rule;
     let mut check = Check::under(rules, applies, cost);
+    if check.mode == Mode::DenyAll && block_lists::spares(table, index, values) {
+        return;
+    }
     if price::any(table) {
         check.price(rules, values);
     }
@@ -479,6 +492,9 @@ fn push_with_options(
         let limit = own_limits::of_request(table, index, values, |error| {
             rules.report_invalid_limit(index, error);
         });
+        if limit == Some(OwnLimit::Zero) && block_lists::spares(table, index, values) {
+            return;
+        }
         let default = own_limits::default_of(rule);
         // There is no limit if its attribute could not be read, and the request then fails open.
         check = check.limited(limit.unwrap_or(OwnLimit::Unlimited), default);
@@ -518,6 +534,7 @@ impl Check {
             // This only marks the rule as one that bans. The decision looks the key up.
             check.ban = BanState::Clear;
         }
+        check.awaits_only_attempts = table.queue(rule).is_some_and(|queue| queue.is_implied);
         check.notifies = table.notify(rule).is_some();
         if let Some(meter) = table.meter(rule) {
             check = metered(check, table, *meter);

@@ -145,7 +145,8 @@ pub fn attach(table: &RuleTable, index: RuleIdx, marks: &Marks, namers: Vec<(&st
     let operand = |from: &[u8]| {
         let position = table.scope(rule).position(from);
         let derived = position.and_then(|at| u8::try_from(at).ok());
-        let raw = table.sources().find(from).map(AttributeRef::Source);
+        let raw = table.sources().find(from);
+        let raw = raw.map(|index| AttributeRef::raw(from, index));
         Operand::new(
             from,
             derived

@@ -8,13 +8,13 @@
 //! `step` calls `Bound::of` for each rule that needs it, and keeps the result in the compiled rule.
 
 use crate::attributes::scope::Scope;
-use crate::attributes::value::Values;
-use crate::attributes::{AttributeRef, Found, SourceNames};
-use crate::condition::{Alternative, Condition};
+use crate::attributes::value::{PATH, Values};
+use crate::attributes::{AttributeRef, Found, Glob, SourceNames};
+use crate::condition::{Alternative, Clause, Condition, Test};
 use crate::control::Switch;
 use crate::error::RuleError;
 use crate::price::{Kind, Price};
-use crate::rule::{Matching, Rule};
+use crate::rule::{Matching, Rule, ValuePattern};
 use crate::tier::Tiers;
 
 /// The attribute whose presence marks an evaluation after the response.
@@ -58,6 +58,8 @@ pub(crate) struct Bound {
 pub(crate) struct Bindings {
     /// The attributes of the rule's key, in the order of its `descriptors`.
     pub(crate) keys: Box<[AttributeRef]>,
+    /// The `value` of the key `path` in a `match: request` rule, which is tested like a condition.
+    pub(crate) path_value: Condition,
     /// The `by` of `tiers`, whose value selects the limit.
     pub(crate) tier: AttributeRef,
     /// The attribute whose value is itself the limit.
@@ -102,6 +104,7 @@ impl Bound {
         let except_if = binder.condition(&rule.except_if)?;
         let rest = Bindings {
             keys,
+            path_value: binder.condition(path_value(rule).as_slice())?,
             tier: binder.bind(rule.tiers.as_ref().map(Tiers::by))?,
             limit_from: binder.bind(rule.limit_from())?,
             flag_by: binder.bind(by(rule.switch.as_ref()))?,
@@ -118,6 +121,26 @@ impl Bound {
             rest,
         })
     }
+}
+
+/// See [`Bindings::path_value`].
+fn path_value(rule: &Rule) -> Option<Alternative> {
+    let part = rule.descriptors.iter().find(|part| part.key == PATH)?;
+    if rule.matching != Matching::Request {
+        return None;
+    }
+    let pattern = match &part.value {
+        ValuePattern::Any => return None,
+        ValuePattern::Exact(text) => Glob::literal(text),
+        ValuePattern::Prefix(text) => Glob::prefix(text),
+    };
+    let clause = Clause {
+        key: part.key.clone(),
+        test: Test::Like(vec![pattern]),
+    };
+    Some(Alternative {
+        clauses: vec![clause],
+    })
 }
 
 /// The attribute whose values a flag's percentage selects.
@@ -155,6 +178,6 @@ impl Binder<'_> {
     }
 
     fn condition(&mut self, list: &[Alternative]) -> Result<Condition, RuleError> {
-        Condition::new(list, |name| self.bind(Some(name)))
+        Condition::new(list, self.scope, |name| self.bind(Some(name)))
     }
 }

@@ -15,12 +15,15 @@ use std::hint::cold_path;
 
 use smallvec::SmallVec;
 
-use crate::attributes::glob::Glob;
+use crate::attributes::address::AddressText;
+use crate::attributes::glob::{Glob, lacks_final_slash, starts_in_any_case};
 use crate::attributes::networks::Networks;
-use crate::attributes::value::{AttributeRef, Found, Values};
-use crate::bindings::Operand;
+use crate::attributes::scope::Scope;
+use crate::attributes::value::{AttributeRef, Found, PATH, SentPath, Values};
+use crate::bindings::{Operand, UNBOUND};
 use crate::error::RuleError;
-use crate::normal_form::Kind;
+use crate::network::Prefixes;
+use crate::normal_form::{self, Examined, Readings};
 
 /// A set of clauses that must all hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,17 +63,39 @@ impl Test {
 /// The result of a condition; `None` if it depends on an attribute that could not be read.
 type Answer = Option<bool>;
 
-/// Which spellings of a path or host a clause tests.
-///
-/// `only_if` uses `Any`, so that a client cannot evade a rule by respelling a path. `except_if`
-/// uses `Given`, so that a respelling cannot gain an exception.
+/// Which spellings of a path or host satisfy a clause. spec: pol-23
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Forms {
-    /// The attribute's value.
-    Given,
-    /// The attribute's value, and also its normal form, such as a path with its escapes decoded.
-    /// spec: pol-23
+    /// Any that some server could take for a match. It is for a test that limits a request.
     Any,
+    /// Only a spelling that every server takes for a match. It is for a test that spares a request.
+    Every,
+}
+
+/// What else a clause tests, besides its attribute's value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Plain,
+    /// The other readings of the path.
+    Path,
+    /// The normal form of the host.
+    Host,
+    /// The whole address of a `client_address` whose value is cut to a prefix.
+    Network,
+}
+
+impl Kind {
+    fn of(name: &[u8], scope: Scope<'_>) -> Kind {
+        match scope.named(name) {
+            Some(derived) => match Prefixes::of(&derived.derivation) {
+                Some(prefixes) if prefixes != Prefixes::WHOLE => Kind::Network,
+                _ => Kind::Plain,
+            },
+            None if name == PATH => Kind::Path,
+            None if name == b"host" => Kind::Host,
+            None => Kind::Plain,
+        }
+    }
 }
 
 /// A list of alternatives, compiled into one array of their clauses.
@@ -82,8 +107,7 @@ pub(crate) struct Condition(Box<[BoundClause]>);
 pub(crate) struct BoundClause {
     pub(crate) operand: Operand,
     matcher: Matcher,
-    /// Whether the attribute is `path` or `host`, the only two that have a normal form.
-    has_normal_form: bool,
+    pub(crate) kind: Kind,
     /// Whether it is the last clause of its alternative.
     is_last: bool,
 }
@@ -100,7 +124,13 @@ enum Matcher {
 }
 
 impl Matcher {
-    fn of(test: &Test) -> Matcher {
+    fn of(test: &Test, kind: Kind) -> Matcher {
+        let test = &match (test, kind) {
+            (Test::Like(patterns), Kind::Path) => {
+                Test::Like(patterns.iter().map(Glob::readable).collect())
+            }
+            _ => test.clone(),
+        };
         if let Test::Like(patterns) = test
             && let [pattern] = &**patterns
         {
@@ -121,21 +151,68 @@ impl Matcher {
             Matcher::Other(test) => test.passes(value),
         }
     }
+
+    /// As `passes` for a path, in any letter case, and with or without a final slash.
+    #[inline(never)]
+    fn passes_loosely(&self, path: &[u8]) -> bool {
+        match self {
+            Matcher::Exact(text) => {
+                path.eq_ignore_ascii_case(text)
+                    || lacks_final_slash(path, text)
+                    || lacks_final_slash(text, path)
+            }
+            Matcher::Prefix(text) => {
+                starts_in_any_case(path, text) || lacks_final_slash(path, text)
+            }
+            Matcher::Other(test) => match &**test {
+                Test::Like(patterns) => patterns.iter().any(|one| one.matches_loosely(path)),
+                Test::Within(_) => test.passes(path),
+            },
+        }
+    }
+
+    /// Tests a path that has several readings.
+    #[cold]
+    fn passes_readings(&self, readings: &Readings, forms: Forms) -> bool {
+        let mut all = readings.all().into_iter();
+        match forms {
+            Forms::Any => all.any(|path| self.passes_loosely(path)),
+            Forms::Every => all.all(|path| self.passes(path)),
+        }
+    }
+
+    /// Tests a path that has not been normalized.
+    #[inline(never)]
+    fn passes_target(&self, target: &[u8], forms: Forms) -> bool {
+        match (Readings::examine(target), forms) {
+            (Examined::Usual(path), Forms::Any) => self.passes_loosely(path),
+            (Examined::Usual(path), Forms::Every) => self.passes(path),
+            (Examined::Unusual(readings), _) => self.passes_readings(&readings, forms),
+        }
+    }
+
+    /// This is out of line, because the normal form takes a kilobyte of the frame.
+    #[inline(never)]
+    fn passes_normal_host(&self, authority: &[u8]) -> bool {
+        self.passes(&normal_form::host(authority))
+    }
 }
 
 impl Condition {
     /// Compiles a list. `bind` resolves the name of an attribute.
     pub(crate) fn new(
         alternatives: &[Alternative],
+        scope: Scope<'_>,
         mut bind: impl FnMut(&[u8]) -> Result<AttributeRef, RuleError>,
     ) -> Result<Condition, RuleError> {
         let mut all = Vec::new();
         for Alternative { clauses } in alternatives {
             for (position, clause) in clauses.iter().enumerate() {
+                let kind = Kind::of(&clause.key, scope);
                 all.push(BoundClause {
                     operand: Operand::new(&clause.key, bind(&clause.key)?),
-                    matcher: Matcher::of(&clause.test),
-                    has_normal_form: Kind::of(&clause.key).is_some(),
+                    matcher: Matcher::of(&clause.test, kind),
+                    kind,
                     is_last: position + 1 == clauses.len(),
                 });
             }
@@ -186,21 +263,60 @@ impl BoundClause {
         let Operand { at, name } = &self.operand;
         let value = match values.value(name, *at) {
             Found::Value(value) => value,
-            Found::Absent => b"",
+            Found::Absent => return Some(self.matcher.passes(b"")),
             Found::Failed => {
                 cold_path();
                 return None;
             }
         };
-        if self.matcher.passes(value) {
-            return Some(true);
+        let passes = self.matcher.passes(value);
+        // The value alone settles most clauses.
+        if self.kind == Kind::Plain || (passes && forms == Forms::Any) {
+            return Some(passes);
         }
-        // The value as given has failed. Only a path or a host gets a second try.
-        if forms == Forms::Given || !self.has_normal_form {
-            return Some(false);
+        Some(match self.kind {
+            Kind::Path => self.path_holds(value, passes, values, forms),
+            Kind::Host if forms == Forms::Any => self.matcher.passes_normal_host(value),
+            Kind::Network => passes || self.whole_address_holds(values),
+            Kind::Plain | Kind::Host => passes,
+        })
+    }
+
+    /// Tests a path, of which `passes` says whether its value matches exactly.
+    #[inline(always)]
+    fn path_holds(
+        &self,
+        value: &[u8],
+        passes: bool,
+        values: &(impl Values + ?Sized),
+        forms: Forms,
+    ) -> bool {
+        let matcher = &self.matcher;
+        // Only a value that has not been normalized can fail although all its readings pass.
+        if forms == Forms::Every && !passes && self.operand.at != UNBOUND {
+            return false;
         }
-        let normal = values.normal_form(name, *at);
-        Some(normal.is_some_and(|normal| self.matcher.passes(normal)))
+        match (values.sent_path(self.operand.at), forms) {
+            (SentPath::Unexamined, _) => matcher.passes_target(value, forms),
+            (SentPath::AsValue, Forms::Any) => matcher.passes_loosely(value),
+            (SentPath::Rewritten(sent), Forms::Any) => {
+                matcher.passes_loosely(value) || matcher.passes_loosely(sent)
+            }
+            (SentPath::Unusual(readings), Forms::Any) => {
+                matcher.passes_loosely(value) || matcher.passes_readings(readings, forms)
+            }
+            (SentPath::AsValue | SentPath::Rewritten(_), Forms::Every) => passes,
+            // If the normal form fails, nginx has rewritten the path, and passes only that on.
+            (SentPath::Unusual(readings), Forms::Every) => {
+                !matcher.passes(readings.normal()) || matcher.passes_readings(readings, forms)
+            }
+        }
+    }
+
+    #[inline(never)]
+    fn whole_address_holds(&self, values: &(impl Values + ?Sized)) -> bool {
+        let address = values.whole_address(self.operand.at);
+        address.is_some_and(|address| self.matcher.passes(AddressText::of(address).bytes()))
     }
 }
 

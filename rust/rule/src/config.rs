@@ -34,19 +34,28 @@ pub use directive::{DIRECTIVE_OPTIONS, OptionError};
 pub(crate) use limit::nominal_ns;
 pub use print::{Difference, differences};
 
+/// The domain of a rule that names none.
+pub const DOMAIN_DEFAULT: &str = "api";
+
 /// The options of one rule, in the order in which they are printed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct RuleConfig {
     /// The name, which is required.
     pub name: String,
-    /// The domain, which is required. nginx fills in `nginx`.
+    /// The domain; [`DOMAIN_DEFAULT`] by default. nginx's directives fill in `nginx`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub domain: Option<String>,
     /// The name of the counters; the rule's name by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limiter: Option<String>,
-    /// How the rule is matched; `all` by default.
+    /// The attributes to count by. It is short for `descriptors` with `match: request`.
+    #[serde(
+        deserialize_with = "parse::names",
+        skip_serializing_if = "Vec::is_empty"
+    )]
+    pub by: Vec<String>,
+    /// How the rule is matched. See [`crate::Rule::is_match_implied`] for the default.
     #[serde(rename = "match", skip_serializing_if = "Option::is_none")]
     pub matching: Option<Matching>,
     /// The rate. A rule that counts needs this or `concurrency`.
@@ -151,7 +160,7 @@ pub struct RuleConfig {
     /// The flag that must be off.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unless_flag: Option<String>,
-    /// How the members share the limit; `fast` by default.
+    /// How the members share the limit. By default, a small limit is `exact` and any other `fast`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pace: Option<PaceWord>,
     /// The number of shares, under `pace: strict` only.
@@ -291,11 +300,10 @@ pub enum ModeWord {
 }
 
 /// The values of `pace`. Together with `members`, each is a [`crate::Pace`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PaceWord {
     /// Each member decides from the counts that it knows.
-    #[default]
     Fast,
     /// Each request asks its key's owner.
     Exact,

@@ -14,6 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::address_keys::SUBSCRIBER_PREFIX;
 use crate::attributes::{Attribute, Attributes, Derivation, LookupTable, Networks};
 use crate::condition::Test;
 use crate::config::Difference;
@@ -183,7 +184,10 @@ fn compare(name: &str, was: Option<&Derivation>, is: Option<&Derivation>) -> Vec
     let new_text = outline(is);
     if old_text != new_text {
         // A client's key is its address cut to these prefix lengths, so new lengths mean new keys.
-        let effect = match was.and_then(Prefixes::of).zip(is.and_then(Prefixes::of)) {
+        let effect = match was
+            .and_then(counted_prefixes)
+            .zip(is.and_then(counted_prefixes))
+        {
             Some((old, new)) if old != new => {
                 ", which gives clients new keys, without their counts, bans and exemptions"
             }
@@ -225,6 +229,18 @@ fn compare(name: &str, was: Option<&Derivation>, is: Option<&Derivation>) -> Vec
     all
 }
 
+/// The prefix lengths by which keys count a `client_address`.
+fn counted_prefixes(derivation: &Derivation) -> Option<Prefixes> {
+    let mut prefixes = Prefixes::of(derivation)?;
+    if let Derivation::ClientAddress {
+        ipv6_prefix: None, ..
+    } = derivation
+    {
+        prefixes.ipv6 = SUBSCRIBER_PREFIX;
+    }
+    Some(prefixes)
+}
+
 /// Describes a derivation without its values or proxies, which are compared separately.
 fn outline(derivation: Option<&Derivation>) -> String {
     match derivation {
@@ -250,6 +266,7 @@ fn outline(derivation: Option<&Derivation>) -> String {
         Some(Derivation::Capture { from, pattern }) => {
             format!("capture {} of {from}", pattern.text().escape_ascii())
         }
+        Some(Derivation::Normalize { from }) => format!("normalized {from}"),
         Some(Derivation::ClientAddress {
             peer,
             forwarded,
@@ -257,6 +274,7 @@ fn outline(derivation: Option<&Derivation>) -> String {
             ipv6_prefix,
             ..
         }) => {
+            let ipv6_prefix = ipv6_prefix.unwrap_or(SUBSCRIBER_PREFIX);
             let text =
                 format!("client_address of {peer} and {forwarded}, ipv6_prefix {ipv6_prefix}");
             // 32 is the default, which keeps the whole address.

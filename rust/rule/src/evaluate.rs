@@ -26,17 +26,17 @@ use std::hint::cold_path;
 
 use crate::attributes::{AttributeRef, Found};
 use crate::bindings::STATUS;
-use crate::condition::Forms;
+use crate::condition::{Condition, Forms};
 use crate::control::{Share, Switch};
 use crate::key::{Key, KeyHasher, flag_key};
+use crate::lists;
 use crate::program::Program;
 use crate::request::{Applies, Aside, Counted, Dropped, Entries, KeyEntries, Values};
 use crate::request_index::Scan;
-use crate::rule::DescriptorPattern;
+use crate::rule::{DescriptorPattern, ValuePattern};
 use crate::step::{FlagIdx, Step};
 use crate::table::{RuleIdx, RuleTable};
 use crate::tier::BoundTiers;
-use crate::{lists, normal_form};
 
 /// What evaluation needs besides the request's attributes.
 pub trait Environment {
@@ -49,6 +49,11 @@ pub trait Environment {
 
     /// What a flag is set to, or `None` for its default. It must not change during a request.
     fn flag(&mut self, flag: FlagIdx) -> Option<Share>;
+
+    /// Whether a request stays under its [former key](RuleTable::former_key) instead of `key`.
+    fn keeps_former_key(&self, _rule: RuleIdx, _former: Key, _key: Key) -> bool {
+        false
+    }
 
     /// The counter key of one value, for a rule that hashes its values as they are. The entry's
     /// name is not hashed, so it is left empty. The pipeline overrides this method to reuse cached
@@ -145,9 +150,6 @@ impl RuleTable {
     /// Notes a rule whose `replaces` and `last` take effect for this request. They do if the rule
     /// applies, and also if it might apply but for a lookup that has not loaded yet. Without that
     /// second case, a general rule would limit the clients that the lookup will spare.
-    ///
-    /// `displaces` also requires that `only_if` holds for the path and host as the client sent
-    /// them, so that a respelling cannot gain an exemption.
     // spec: lkp-6
     fn note_if_displacing(
         &self,
@@ -159,12 +161,29 @@ impl RuleTable {
         // The status is ignored. A rule that was skipped before the response must not be charged
         // after it, although the rule that displaced it has nothing to do by then.
         let mut before_response = || self.evaluate_with(rule, values, environment, true);
-        if normal_form::displaces(self, rule, values) && before_response().is_ok() {
+        if self.lifts_others(rule, values) && before_response().is_ok() {
             aside.note(self, rule);
         } else if lists::is_awaited_by(self, rule) && before_response() == Err(Dropped::Unreadable)
         {
             aside.note_awaited(self, rule);
         }
+    }
+
+    /// Whether a rule, if it applies, also lifts the rules that it replaces or overrides.
+    ///
+    /// It must then apply however a server reads the path. Otherwise it still counts the request,
+    /// so a respelling neither escapes this rule nor the others. spec: pol-23
+    pub fn lifts_others(&self, rule: RuleIdx, values: &(impl Values + ?Sized)) -> bool {
+        let Some(step) = self.step(rule).filter(|_| self.can_lift(rule)) else {
+            return false;
+        };
+        let surely_holds = |condition: &Condition| {
+            condition.is_empty() || condition.holds(values, Forms::Every) == Some(true)
+        };
+        let mut bindings = step.bindings.iter();
+        surely_holds(&step.only_if)
+            && bindings.all(|bindings| surely_holds(&bindings.path_value))
+            && step.except_if.holds(values, Forms::Any) != Some(true)
     }
 
     /// Evaluates one rule with `match: request` on its own. See [`RuleTable::ask`].
@@ -226,7 +245,9 @@ impl RuleTable {
         // entries.
         let key = match &step.sole_key {
             Some(operand) => match operand.read(values) {
-                Found::Value(value) => environment.key_of_value(self, rule, value),
+                Found::Value(value) => {
+                    self.key_of_entries(rule, step, &[(b"", value)], environment)
+                }
                 Found::Absent => {
                     cold_path();
                     return Err(Dropped::Absent);
@@ -319,12 +340,28 @@ impl RuleTable {
         environment: &mut impl Environment,
     ) -> Option<Key> {
         match entries {
-            [(_, value)] if step.hashes_values => environment.key_of_value(self, rule, value),
+            [(_, value)] if step.hashes_values && !step.first_address.may_change(value) => {
+                environment.key_of_value(self, rule, value)
+            }
             _ => {
                 cold_path();
-                let generation = environment.generation(rule);
-                self.key(environment.hasher(), rule, entries, generation)
+                self.key_of_any_entries(rule, entries, environment)
             }
+        }
+    }
+
+    #[inline(never)]
+    fn key_of_any_entries(
+        &self,
+        rule: RuleIdx,
+        entries: &[(&[u8], &[u8])],
+        environment: &impl Environment,
+    ) -> Option<Key> {
+        let generation = environment.generation(rule);
+        let key = self.key(environment.hasher(), rule, entries, generation)?;
+        match self.former_key(environment.hasher(), rule, entries, generation) {
+            Some(former) if environment.keeps_former_key(rule, former, key) => Some(former),
+            _ => Some(key),
         }
     }
 
@@ -360,7 +397,13 @@ impl RuleTable {
             return Err(Dropped::Unreadable);
         };
         for (part, at) in rule.descriptors.iter().zip(&bindings.keys) {
-            let entry = (part.key.as_slice(), key_value(part, *at, values)?);
+            let value = match at {
+                AttributeRef::Path(_) if !bindings.path_value.is_empty() => {
+                    path_in_key(part, *at, &bindings.path_value, values)?
+                }
+                _ => key_value(part, *at, values)?,
+            };
+            let entry = (part.key.as_slice(), value);
             // Cannot fail: a rule has at most `MAX_DESCRIPTOR_ENTRIES` entries.
             let _ = entries.try_push(entry);
         }
@@ -535,8 +578,8 @@ impl FlagTest<'_> {
     }
 }
 
-/// Tests `only_if` and `except_if`. Only `only_if` also accepts a normal form, so that respelling a
-/// path can neither evade a rule nor gain an exception.
+/// Tests `only_if` and `except_if`, so that respelling a path can neither evade a rule nor gain an
+/// exception.
 // spec: pol-7, pol-9
 #[inline(always)]
 fn check_conditions(step: &Step, values: &(impl Values + ?Sized)) -> Result<(), Dropped> {
@@ -547,7 +590,7 @@ fn check_conditions(step: &Step, values: &(impl Values + ?Sized)) -> Result<(), 
         }
     }
     if !step.except_if.is_empty() {
-        let holds = step.except_if.holds(values, Forms::Given);
+        let holds = step.except_if.holds(values, Forms::Every);
         if holds.ok_or(Dropped::Unreadable)? {
             return Err(Dropped::ExceptIf);
         }
@@ -571,5 +614,23 @@ fn key_value<'v>(
         (Found::Value(_), None) => Err(Dropped::Value),
         (Found::Absent, None) => Err(Dropped::Absent),
         (Found::Failed, _) => Err(Dropped::Unreadable),
+    }
+}
+
+/// As [`key_value`], for a path that must match `pattern`. All spellings of one exact path share
+/// its counter.
+#[inline(never)]
+fn path_in_key<'v>(
+    part: &'v DescriptorPattern,
+    at: AttributeRef,
+    pattern: &Condition,
+    values: &'v (impl Values + ?Sized),
+) -> Result<&'v [u8], Dropped> {
+    match (values.value(&part.key, at), &part.value) {
+        (Found::Absent, _) => Err(Dropped::Absent),
+        (Found::Failed, _) => Err(Dropped::Unreadable),
+        _ if pattern.holds(values, Forms::Any) != Some(true) => Err(Dropped::Value),
+        (Found::Value(_), ValuePattern::Exact(path)) => Ok(path),
+        (Found::Value(path), _) => Ok(path),
     }
 }

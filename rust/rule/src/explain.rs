@@ -317,9 +317,6 @@ fn failed_key(rule: &Rule, refs: &[AttributeRef], values: &impl Values) -> Optio
 }
 
 /// Describes the first failing clause of each alternative, with the attribute's value.
-///
-/// As in the evaluation of `only_if`, `Forms::Any` also tests the normal form of a path or host,
-/// such as `/login` for `/%6cogin`, so that a respelling cannot evade the rule.
 fn failed_clauses(
     alternatives: &[Alternative],
     condition: &Condition,
@@ -338,9 +335,6 @@ fn failed_clauses(
 }
 
 /// The first alternative that holds.
-///
-/// As in the evaluation of `except_if`, `Forms::Given` tests only the value as the client sent it,
-/// so that a respelling cannot gain an exception.
 fn first_holding(
     alternatives: &[Alternative],
     condition: &Condition,
@@ -349,7 +343,7 @@ fn first_holding(
     let mut all = alternatives.iter().zip(condition.alternatives());
     let (alternative, _) = all.find(|(_, clauses)| {
         let mut clauses = clauses.iter();
-        clauses.all(|clause| clause.holds(values, Forms::Given) == Some(true))
+        clauses.all(|clause| clause.holds(values, Forms::Every) == Some(true))
     })?;
     Some(alternative.to_string())
 }

@@ -274,7 +274,7 @@ fn digest_of(rule: &Rule) -> LimitDigest {
         out.number(u64::from(members));
     }
     out.number(u64::from(rule.error_budget_ppm()));
-    if rule.matching != Matching::All {
+    if rule.written_matching() != Matching::All {
         out.text(rule.matching.word().as_bytes());
     }
     for name in &rule.replaces {
@@ -366,9 +366,9 @@ fn extended_digest(rule: &Rule) -> LimitDigest {
     LimitDigest(out.finish())
 }
 
-/// Adds a rule's queue to its digest, if it has one.
+/// Adds a rule's queue to its digest. An implied queue is left out, like the pace that implies it.
 fn with_queue(digest: LimitDigest, rule: &Rule) -> LimitDigest {
-    let Some(queue) = rule.queue else {
+    let Some(queue) = rule.stated_queue() else {
         return digest;
     };
     let mut out = Encoder::new(DIGEST_KEY);
@@ -462,7 +462,7 @@ fn derivation_digest(derivation: &Derivation) -> u64 {
             ..
         } => {
             out.text(b"client_address");
-            out.byte(*ipv6_prefix);
+            out.byte(ipv6_prefix.unwrap_or(Prefixes::WHOLE.ipv6));
             for entry in dependencies::entries(trusted_proxies) {
                 out.text(entry.as_bytes());
             }
@@ -476,6 +476,7 @@ fn derivation_digest(derivation: &Derivation) -> u64 {
             out.text(b"capture");
             out.text(&pattern.text());
         }
+        Derivation::Normalize { .. } => out.text(b"normalize"),
         Derivation::Lookup { values, .. } => {
             out.text(b"lookup");
             for (key, value) in values.pairs() {

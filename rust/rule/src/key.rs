@@ -245,57 +245,6 @@ impl KeyHasher {
     }
 }
 
-/// Computes [`KeyHasher::key`] for a rule with one entry. It keeps the state before the value,
-/// which saves nearly half of the rounds for an address.
-pub struct ValueHasher {
-    identity: CounterIdentity,
-    /// The reset generation of the latest key, and the state after hashing it.
-    generation: Option<u32>,
-    after_generation: SipHasher24,
-    /// The length of the latest value, and the state after hashing that too.
-    length: usize,
-    after_length: SipHasher24,
-}
-
-impl ValueHasher {
-    pub(crate) fn new(identity: CounterIdentity) -> Self {
-        ValueHasher {
-            identity,
-            generation: None,
-            after_generation: SipHasher24::default(),
-            length: 0,
-            after_length: SipHasher24::default(),
-        }
-    }
-
-    /// The key of `value`. Every call must pass the same `hasher`.
-    #[inline(always)]
-    pub fn key(&mut self, hasher: &KeyHasher, value: &[u8], generation: u32) -> Key {
-        if self.generation != Some(generation) || self.length != value.len() {
-            self.refresh(hasher, value.len(), generation);
-        }
-        let hash = self.after_length.hash(value);
-        Key::new(hash.h1, hash.h2)
-    }
-
-    #[inline(never)]
-    fn refresh(&mut self, hasher: &KeyHasher, length: usize, generation: u32) {
-        if self.generation != Some(generation) {
-            self.generation = Some(generation);
-            self.after_generation = hasher.start(&self.identity, generation, 1);
-        }
-        self.length = length;
-        self.after_length = self.after_generation;
-        self.after_length.write_u64((length as u64).to_le());
-    }
-}
-
-impl fmt::Debug for ValueHasher {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ValueHasher(secret hidden)")
-    }
-}
-
 #[inline(always)]
 fn halves(bytes: [u8; 16]) -> [[u8; 8]; 2] {
     let [a, b, c, d, e, f, g, h, rest @ ..] = bytes;
@@ -376,18 +325,6 @@ mod tests {
             let key = hasher.key(&identity, &entries[..count], 3);
             assert_eq!(key, Key::new(hash.h1, hash.h2), "{length}");
             assert!(seen.insert(key));
-        }
-    }
-
-    #[test]
-    fn cached_states_give_the_same_keys() {
-        let (hasher, identity) = (KeyHasher::new([7; 16]), CounterIdentity([9; 16]));
-        let mut cached = ValueHasher::new(identity);
-        for i in 0..1_000_u32 {
-            let value = i.to_string().repeat(i as usize / 3 % 100);
-            let generation = i / 7 % 3;
-            let expected = hasher.key(&identity, &[(b"a", value.as_bytes())], generation);
-            assert_eq!(cached.key(&hasher, value.as_bytes(), generation), expected);
         }
     }
     use crate::override_unit::OverrideUnit::{Hour, Minute};

@@ -13,12 +13,13 @@
 
 #![forbid(unsafe_code)]
 
+pub mod address_keys;
 mod algorithm;
 pub mod amounts;
 pub mod attributes;
 pub mod billed;
 mod bindings;
-pub mod blocked_proxies;
+pub mod block_lists;
 mod canonical;
 mod clock;
 mod condition;
@@ -85,7 +86,7 @@ pub use duration::{DurationText, parse_duration_ns};
 pub use error::{Notice, NoticeKind, Place, RuleError};
 pub use explain::{Behind, Miss};
 pub use identity::{CounterIdentity, LimitDigest};
-pub use key::{Key, KeyHasher, ValueHasher};
+pub use key::{Key, KeyHasher};
 pub use limits::MAX_MATCHED_RULES;
 pub use log_line::{LogLine, LogValues};
 pub use matches::{MatchReport, Matches};

@@ -103,7 +103,7 @@ pub(crate) fn of_attributes(attributes: &Attributes) -> Vec<Notice> {
                 .pairs()
                 .filter_map(|(key, _)| warning(from.as_bytes(), key.as_bytes(), Position::Exact))
                 .collect(),
-            Derivation::ClientAddress { .. } => continue,
+            Derivation::ClientAddress { .. } | Derivation::Normalize { .. } => continue,
         };
         found.extend(kinds.into_iter().map(|kind| Notice {
             rule: format!("attributes.{}", attribute.name),

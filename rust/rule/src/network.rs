@@ -198,8 +198,8 @@ impl Prefixes {
         ipv6: 128,
     };
 
-    /// The prefixes of a `client_address`, the attribute that finds a client behind trusted
-    /// proxies; `None` for any other kind of attribute.
+    /// The prefixes to which a `client_address` cuts its value. `None` for any other kind of
+    /// attribute.
     pub fn of(derivation: &Derivation) -> Option<Prefixes> {
         match derivation {
             Derivation::ClientAddress {
@@ -208,7 +208,7 @@ impl Prefixes {
                 ..
             } => Some(Prefixes {
                 ipv4: *ipv4_prefix,
-                ipv6: *ipv6_prefix,
+                ipv6: ipv6_prefix.unwrap_or(Prefixes::WHOLE.ipv6),
             }),
             _ => None,
         }

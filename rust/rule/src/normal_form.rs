@@ -1,17 +1,13 @@
-//! Gives a path or a host one spelling, its *normal form*, so that a client cannot evade a rule's
-//! `only_if` by writing `/api/../%6cogin` for `/login`.
+//! Finds what a path or a host means, so that no spelling escapes a rule or gains an exception.
 //!
-//! In the `only_if` of a `match: request` rule, a test of the raw attribute `path` or `host` passes
-//! if it does for either the value or its normal form.
-//!
-//! - The normal form of a path is what the client asked for, decoded, without dot segments or
-//!   repeated slashes. nginx takes it from the request line if `path` is `$uri`.
+//! - The *normal form* of a path is decoded, and has no dot segments or repeated slashes. Keys and
+//!   lookups use it, and it keeps its letter case.
 //! - The normal form of a host is in lower case, without a port, brackets or a final dot.
 //!
-//! Counter keys, captures (attributes that extract a part of a value), `except_if`, and the
-//! `replaces` and `last` by which a rule removes others use only the attribute's own value, so that
-//! no spelling gains an exemption. A normal form allocates only if it differs from the original and
-//! exceeds 1,024 bytes.
+//! Servers disagree about an unusual path such as `/api/../%6cogin`, so it has several
+//! [`Readings`]. `only_if` holds if any reading matches, in any letter case, and with or without a
+//! final slash. `except_if` holds only if every reading matches exactly. A rule lifts other rules
+//! only if it applies under every reading. A reading allocates only beyond 1,024 bytes.
 // defines: pol-23
 
 use std::borrow::Cow;
@@ -19,9 +15,7 @@ use std::ops::Deref;
 
 use smallvec::SmallVec;
 
-use crate::condition::Forms;
-use crate::request::{Values, without_query};
-use crate::table::{RuleIdx, RuleTable};
+use crate::request::without_query;
 
 /// A rewritten text needs the heap only beyond this length.
 const INLINE_BYTES: usize = 1_024;
@@ -59,39 +53,71 @@ impl<'t> From<Normal<'t>> for Cow<'t, [u8]> {
     }
 }
 
-/// The attributes that have a normal form.
-#[derive(Clone, Copy)]
-pub(crate) enum Kind {
-    Path,
-    Host,
+/// The ways in which common servers read an unusual path.
+#[derive(Debug)]
+pub struct Readings {
+    /// As it was sent, which is how Express and Envoy route it. See [`readable`].
+    raw: Buffer,
+    normal: Buffer,
+    /// The normal form of the segments that the client has separated, so `%2F` stays encoded. As in
+    /// servlet containers, `;` starts parameters that are dropped, and as in URL parsers for
+    /// JavaScript, a backslash is a slash.
+    segments: Buffer,
+    /// As `segments`, for such a server behind a proxy that has decoded the path.
+    decoded_segments: Buffer,
 }
 
-impl Kind {
-    /// The kind of the attribute called `name`, if it has a normal form.
-    #[inline]
-    pub(crate) fn of(name: &[u8]) -> Option<Kind> {
-        match name {
-            b"path" => Some(Kind::Path),
-            b"host" => Some(Kind::Host),
-            _ => None,
+/// What a request target says about its path.
+#[allow(clippy::large_enum_variant)] // a box would allocate in a decision
+pub(crate) enum Examined<'t> {
+    /// All servers read it as this text.
+    Usual(&'t [u8]),
+    Unusual(Readings),
+}
+
+/// Which bytes separate the segments of a path.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reading {
+    Normal,
+    Segments,
+    DecodedSegments,
+}
+
+impl Readings {
+    /// Examines a request target. A text that is no path, such as `*`, has only one reading.
+    #[cold]
+    pub(crate) fn examine(target: &[u8]) -> Examined<'_> {
+        if let Some(path) = unchanged_path(target) {
+            return Examined::Usual(path);
         }
+        let target = without_query(target);
+        if !target.starts_with(b"/") && !has_scheme(target) {
+            return Examined::Usual(target);
+        }
+        Examined::Unusual(Readings {
+            raw: readable(target),
+            normal: resolve(target, Reading::Normal),
+            segments: resolve(target, Reading::Segments),
+            decoded_segments: resolve(target, Reading::DecodedSegments),
+        })
     }
 
-    /// The normal form, if that is a part of `text`. The caller then needs no [`Normal`], which has
-    /// a large inline buffer.
-    #[inline]
-    pub(crate) fn normal_part(self, text: &[u8]) -> Option<&[u8]> {
-        match self {
-            Kind::Path => unchanged_path(text),
-            Kind::Host => unchanged_host(text),
-        }
+    pub(crate) fn all(&self) -> [&[u8]; 4] {
+        [
+            &self.raw,
+            &self.normal,
+            &self.segments,
+            &self.decoded_segments,
+        ]
     }
 
-    pub(crate) fn normalize(self, text: &[u8]) -> Normal<'_> {
-        match self {
-            Kind::Path => path(text),
-            Kind::Host => host(text),
-        }
+    pub(crate) fn normal(&self) -> &[u8] {
+        &self.normal
+    }
+
+    /// The readings from which a capture takes its value, in the order in which it tries them.
+    pub(crate) fn for_captures(&self) -> [&[u8]; 2] {
+        [&self.segments, &self.decoded_segments]
     }
 }
 
@@ -99,49 +125,78 @@ impl Kind {
 /// slashes. `?` and `#` stay encoded, because a rule would otherwise take them for the end of the
 /// path.
 pub fn path(target: &[u8]) -> Normal<'_> {
-    if let Some(path) = unchanged_path(target) {
-        return Normal::Borrowed(path);
+    match unchanged_path(target) {
+        Some(path) => Normal::Borrowed(path),
+        None => Normal::Rewritten(resolve(without_query(target), Reading::Normal)),
     }
-    let target = without_query(target);
-    let has_scheme = !target.starts_with(b"/") && target.windows(3).any(|part| part == b"://");
-    let mut rest = if has_scheme {
+}
+
+fn has_scheme(target: &[u8]) -> bool {
+    !target.starts_with(b"/") && target.windows(3).any(|part| part == b"://")
+}
+
+/// Decodes a target that has no query, and resolves its dot segments and repeated slashes.
+fn resolve(target: &[u8], reading: Reading) -> Buffer {
+    let mut rest = target;
+    if has_scheme(target) {
         // The path follows the third slash of `http://host/path`.
-        target
-            .splitn(4, |byte| *byte == b'/')
-            .nth(3)
-            .unwrap_or_default()
-    } else {
-        target
-    };
+        let mut parts = target.splitn(4, |byte| *byte == b'/');
+        rest = parts.nth(3).unwrap_or_default();
+    }
     let mut path = Buffer::from_slice(b"/");
-    while let Some(byte) = next_decoded(&mut rest) {
-        match byte {
-            b'/' => {
-                drop_dot_segment(&mut path);
-                if !path.ends_with(b"/") {
-                    path.push(b'/');
-                }
+    let mut is_in_parameters = false;
+    while let Some((byte, was_encoded)) = next_decoded(&mut rest) {
+        let is_text = was_encoded && reading == Reading::Segments;
+        let is_lenient = reading != Reading::Normal && !is_text;
+        if (byte == b'/' && !is_text) || (byte == b'\\' && is_lenient) {
+            is_in_parameters = false;
+            drop_dot_segment(&mut path);
+            if !path.ends_with(b"/") {
+                path.push(b'/');
             }
+            continue;
+        }
+        is_in_parameters |= byte == b';' && is_lenient;
+        match byte {
+            _ if is_in_parameters => {}
+            b'/' => path.extend_from_slice(b"%2F"),
             b'?' => path.extend_from_slice(b"%3F"),
             b'#' => path.extend_from_slice(b"%23"),
             _ => path.push(byte),
         }
     }
     drop_dot_segment(&mut path);
-    Normal::Rewritten(path)
+    path
 }
 
-/// A request target's path, if it has nothing to decode or resolve. It gives up at any `%`, `//` or
-/// `/.`, and `path` then finds out whether the text really changes.
-fn unchanged_path(target: &[u8]) -> Option<&[u8]> {
+/// Decodes only spaces and bytes beyond ASCII, which clients have to encode. So `/café` and
+/// `/caf%C3%A9` are one spelling, in a request and in a pattern.
+pub(crate) fn readable(mut text: &[u8]) -> Buffer {
+    let mut readable = Buffer::new();
+    let mut before = text;
+    while let Some((byte, _)) = next_decoded(&mut text) {
+        if byte == b' ' || !byte.is_ascii() {
+            readable.push(byte);
+        } else {
+            readable.extend_from_slice(&before[..before.len() - text.len()]);
+        }
+        before = text;
+    }
+    readable
+}
+
+/// A request target's path, if it has only one reading. It gives up at any `%`, `;`, backslash,
+/// `//` or `/.`, although such a path may still be in its normal form.
+#[inline]
+pub(crate) fn unchanged_path(target: &[u8]) -> Option<&[u8]> {
     let mut previous = b'/';
     for (at, &byte) in target.strip_prefix(b"/")?.iter().enumerate() {
-        // Every byte that matters below is at most `?` in ASCII, so letters skip the match.
-        if byte <= b'?' {
+        // Every byte that matters below comes before the small letters, which skip the match.
+        if byte < b'a' {
             match (previous, byte) {
                 // `at` does not count the leading slash, so this ends just before the `?` or `#`.
                 (_, b'?' | b'#') => return Some(&target[..=at]),
-                (_, b'%') | (b'/', b'/' | b'.') => return None,
+                (_, b'%' | b';' | b'\\') | (b'/', b'/' | b'.') => return None,
                 _ => {}
             }
         }
@@ -150,17 +205,17 @@ fn unchanged_path(target: &[u8]) -> Option<&[u8]> {
     Some(target)
 }
 
-/// Takes the next byte of a path, or the next percent-escape, which it decodes.
-pub fn next_decoded(text: &mut &[u8]) -> Option<u8> {
+/// Takes the next byte of a path, and says whether it was a percent-escape.
+fn next_decoded(text: &mut &[u8]) -> Option<(u8, bool)> {
     if let [b'%', high, low, rest @ ..] = *text
         && let Some(byte) = hex_byte(*high, *low)
     {
         *text = rest;
-        return Some(byte);
+        return Some((byte, true));
     }
     let (&first, rest) = text.split_first()?;
     *text = rest;
-    Some(first)
+    Some((first, false))
 }
 
 fn hex_byte(high: u8, low: u8) -> Option<u8> {
@@ -191,15 +246,6 @@ pub fn host(authority: &[u8]) -> Normal<'_> {
     }
 }
 
-/// An authority's host, if it is in lower case. Out of line, since a [`Normal`] is large.
-#[inline(never)]
-fn unchanged_host(authority: &[u8]) -> Option<&[u8]> {
-    match host(authority) {
-        Normal::Borrowed(name) => Some(name),
-        Normal::Rewritten(_) => None,
-    }
-}
-
 /// The host of `host:port` or `[host]:port`. A bare IPv6 address has no port.
 #[inline]
 pub fn without_port(address: &[u8]) -> &[u8] {
@@ -210,20 +256,6 @@ pub fn without_port(address: &[u8]) -> &[u8] {
         Some(colon) if address[colon + 1..].iter().all(|byte| *byte != b':') => &address[..colon],
         _ => address,
     }
-}
-
-/// Whether the `replaces` or `last` of a rule that applies may remove other rules.
-///
-/// Its `only_if` must hold for the values as they are given, which are what the request is routed
-/// by. If the normal form were enough, a client could spell a path so that it looks exempt.
-pub fn displaces(table: &RuleTable, index: RuleIdx, values: &(impl Values + ?Sized)) -> bool {
-    let (Some(rule), Some(step)) = (table.rule(index), table.step(index)) else {
-        return false;
-    };
-    if !rule.last && rule.replaces.is_empty() {
-        return false;
-    }
-    step.only_if.is_empty() || step.only_if.holds(values, Forms::Given) == Some(true)
 }
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 
 use crate::duration::shorten;
 use crate::error::RuleError;
+use crate::queue;
+use crate::rule::{Mode, Rule};
 use crate::scalar::parse_bool;
 
 /// Whether a rule records a cost that crosses its limit.
@@ -19,8 +21,12 @@ use crate::scalar::parse_bool;
 // defines: rule-34
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Overdraft {
-    /// A denied request charges nothing.
+    /// As `On` once the member has seen a check of the rule with 0 hits, but only for such checks
+    /// and for costs above 1. A denied request of one hit charges nothing, and neither does any
+    /// denied request under a rule that is billed.
     #[default]
+    Auto,
+    /// A denied request charges nothing.
     Off,
     /// The cost is recorded, and a check with 0 hits is denied once usage reaches the limit.
     On,
@@ -33,23 +39,41 @@ impl Overdraft {
     /// The value as written in a configuration.
     pub fn word(self) -> &'static str {
         match self {
+            Overdraft::Auto => "auto",
             Overdraft::Off => "false",
             Overdraft::On => "true",
             Overdraft::Reference => "reference",
         }
     }
 
+    /// Whether the configuration asks for overdrafts.
+    pub fn is_stated(self) -> bool {
+        matches!(self, Overdraft::On | Overdraft::Reference)
+    }
+
     pub(crate) fn parse(text: &str) -> Result<Self, RuleError> {
         match parse_bool(text) {
             Some(false) => Ok(Overdraft::Off),
             Some(true) => Ok(Overdraft::On),
+            None if text == Overdraft::Auto.word() => Ok(Overdraft::Auto),
             None if text == Overdraft::Reference.word() => Ok(Overdraft::Reference),
             None => Err(RuleError::UnknownWord {
                 setting: "overdraft",
                 text: shorten(text),
                 suggestion: None,
-                known: "true, false, reference",
+                known: "auto, true, false, reference",
             }),
         }
+    }
+}
+
+impl Rule {
+    /// Whether [`Overdraft::Auto`] can take effect. It cannot beside the options that exclude
+    /// `overdraft`, or where the rule itself says what a request costs or when it is charged.
+    pub fn may_become_budget(&self) -> bool {
+        let holds = self.is_concurrency() || self.reserve;
+        let sets_cost = holds || self.has_price() || self.charge.is_some();
+        let excludes = self.pace.is_strict() || queue::is_for_rate(self);
+        self.overdraft == Overdraft::Auto && self.mode == Mode::Enforce && !sets_cost && !excludes
     }
 }

@@ -1,9 +1,19 @@
-//! Parses and validates `pace` and `members`, which set how members divide a limit.
+//! The pace of a rule, which sets how members divide its limit, and the default pace.
 //!
 //! Each member decides from counts that reach it with a delay, so several members can together
-//! admit more than the limit. The default pace, `fast`, accepts that excess. `exact` avoids it by
+//! admit more than the limit. The pace `fast` accepts that excess. `exact` avoids it by
 //! asking the key's owner, and `strict` by giving each member a fixed share of the limit.
 // spec: pace-1
+
+use crate::queue::Queue;
+use crate::rule::{Mode, Rule};
+
+/// The bounds of a *small* limit, which is exact by default. A few parallel requests can multiply
+/// such a limit, and one of its keys is admitted too seldom for a round trip to matter.
+const SMALL_LIMIT_MAX: u64 = 100;
+const SMALL_HITS_PER_MINUTE_MAX: u128 = 20;
+const SMALL_CONCURRENCY_MAX: u64 = 10;
+const MINUTE_NS: u128 = 60_000_000_000;
 
 /// How the members share a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
@@ -56,5 +66,59 @@ impl Pace {
             Pace::Strict { members, .. } => Some(members),
             Pace::Fast | Pace::Exact => None,
         }
+    }
+}
+
+impl Rule {
+    /// Gives a rule without `pace` its default. With `may_queue`, a rule that becomes exact and has
+    /// `charge` also gets the [implied queue](Queue::is_implied).
+    // defines: pace-11
+    pub(crate) fn imply_pace(&mut self, may_queue: bool) {
+        let has_one_limit = self.tiers.is_none();
+        let is_native = self.reference.is_none();
+        if self.mode == Mode::Enforce && has_one_limit && is_native && self.is_small() {
+            self.pace = Pace::Exact;
+        }
+        if may_queue && self.may_imply_queue() {
+            self.queue = Some(Queue::IMPLIED);
+        }
+    }
+
+    /// Takes back what [`Rule::imply_pace`] has added, for a rule that has no owners to ask.
+    pub fn keep_local_by_default(&mut self) {
+        if self.is_pace_implied {
+            self.pace = Pace::Fast;
+            self.queue = self.stated_queue();
+        }
+    }
+
+    /// Whether the rule is exact only by default.
+    pub fn is_exact_by_default(&self) -> bool {
+        self.is_pace_implied && self.pace == Pace::Exact && self.stated_queue().is_none()
+    }
+
+    /// The pace that requests meet. A queue for a rate makes a rule exact, whatever its `pace`.
+    pub fn effective_pace(&self) -> Pace {
+        if self.asks_owner() {
+            Pace::Exact
+        } else {
+            self.pace
+        }
+    }
+
+    /// Whether the rule gets the implied queue, unless it states one of its own.
+    pub(crate) fn may_imply_queue(&self) -> bool {
+        let can_wait = self.delay.is_none() && !self.overdraft.is_stated();
+        self.is_exact_by_default() && self.charge.is_some() && can_wait
+    }
+
+    fn is_small(&self) -> bool {
+        if self.is_concurrency() {
+            return self.full_limit() <= SMALL_CONCURRENCY_MAX;
+        }
+        // hits / per_ns <= SMALL_HITS_PER_MINUTE_MAX / MINUTE_NS, without division.
+        let is_slow = u128::from(self.rate.hits) * MINUTE_NS
+            <= SMALL_HITS_PER_MINUTE_MAX * u128::from(self.rate.per_ns);
+        is_slow && self.full_limit() <= SMALL_LIMIT_MAX
     }
 }

@@ -32,6 +32,37 @@ pub(crate) struct Replacing {
     limiters: Vec<u32>,
     /// The numbers of the limiters that each rule replaces, sorted for a binary search.
     replaced: Vec<Box<[u32]>>,
+    /// See [`overridden`].
+    overridden: BTreeMap<RuleIdx, Vec<RuleIdx>>,
+}
+
+/// For each unlimited rule, the sorted rules that cover it, where one of the two has no `match` and
+/// is applied to requests. The index of descriptors, which exempts from such rules otherwise, does
+/// not have both then.
+fn overridden(rules: &[Rule]) -> BTreeMap<RuleIdx, Vec<RuleIdx>> {
+    let all = rules.iter().zip(0..=RuleIdx::MAX);
+    let for_descriptors = all.filter(|(rule, _)| rule.written_matching() != Matching::Request);
+    let mut overridden = BTreeMap::<RuleIdx, Vec<RuleIdx>>::new();
+    if !for_descriptors
+        .clone()
+        .any(|(rule, _)| rule.matching == Matching::Request)
+    {
+        return overridden;
+    }
+    let (unlimited, limited): (Vec<_>, Vec<_>) =
+        for_descriptors.partition(|(rule, _)| rule.mode == Mode::Unlimited);
+    for (narrow, narrow_index) in unlimited {
+        for &(wide, wide_index) in &limited {
+            if [narrow.matching, wide.matching].contains(&Matching::Request)
+                && wide.domain == narrow.domain
+                && wide.descriptors.len() == narrow.descriptors.len()
+                && covers(wide, narrow)
+            {
+                overridden.entry(narrow_index).or_default().push(wide_index);
+            }
+        }
+    }
+    overridden
 }
 
 /// Assigns a number to each (domain, limiter) pair.
@@ -48,11 +79,14 @@ fn numbers(rules: &[Rule]) -> BTreeMap<(&str, &str), u32> {
 impl Replacing {
     /// Ignores unknown names, which [`unknown_replaced`] reports.
     pub(crate) fn of(rules: &[Rule]) -> Self {
+        let mut replacing = Replacing {
+            overridden: overridden(rules),
+            ..Replacing::default()
+        };
         if rules.iter().all(|rule| rule.replaces.is_empty()) {
-            return Self::default();
+            return replacing;
         }
         let numbers = numbers(rules);
-        let mut replacing = Self::default();
         for rule in rules {
             let domain = rule.domain.as_str();
             // An unlimited rule cannot be replaced. The exception is an envoyproxy/ratelimit limit
@@ -77,8 +111,18 @@ impl Replacing {
         replacing
     }
 
-    /// Whether `rule` replaces the limiter of `other`.
+    /// Whether `rule` replaces or overrides any other.
+    pub(crate) fn replaces_any(&self, rule: RuleIdx) -> bool {
+        let replaced = self.replaced.get(usize::from(rule));
+        replaced.is_some_and(|limiters| !limiters.is_empty()) || self.overridden.contains_key(&rule)
+    }
+
+    /// Whether `rule` replaces the limiter of `other`, or overrides `other`.
     pub(crate) fn replaces(&self, rule: RuleIdx, other: RuleIdx) -> bool {
+        let overridden = self.overridden.get(&rule);
+        if overridden.is_some_and(|rules| rules.binary_search(&other).is_ok()) {
+            return true;
+        }
         let replaced = self.replaced.get(usize::from(rule));
         let limiter = self.limiters.get(usize::from(other));
         match (replaced, limiter) {

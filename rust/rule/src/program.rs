@@ -73,6 +73,11 @@ impl Program {
         }
     }
 
+    /// The enabled rules with `match: request`, in configuration order.
+    pub fn request_rules(&self) -> &[RuleIdx] {
+        &self.requests.rules
+    }
+
     /// Whether any rule has `match: request`.
     #[inline(always)]
     pub fn has_request_rules(&self) -> bool {
@@ -138,6 +143,11 @@ impl RuleTable {
     #[inline]
     pub fn program(&self, domain: &[u8]) -> Option<&Arc<Program>> {
         self.programs.by_domain.get(domain)
+    }
+
+    /// The program of only some rules of a domain, given in configuration order.
+    pub fn program_of(&self, indices: &[RuleIdx]) -> Program {
+        Program::new(indices, self.rules(), &self.steps)
     }
 
     /// Whether a request needs more than a charge of this rule's counter, such as a queue or a ban,

@@ -12,7 +12,6 @@ use crate::error::RuleError;
 use crate::identity::CounterIdentity;
 use crate::key::KeyHasher;
 use crate::limits::IN_FLIGHT_NS;
-use crate::overdraft::Overdraft;
 use crate::rate::Rate;
 use crate::rule::{DescriptorPattern, Matching, Mode, Rule, ValuePattern};
 use crate::table::{RuleIdx, RuleTable};
@@ -30,6 +29,18 @@ pub struct Queue {
     pub size: u32,
     /// The longest wait.
     pub timeout_ns: u64,
+    /// Set for the queue that a rule with `charge` has because it is exact by default. A request
+    /// waits in it only for the statuses of parallel attempts, and never for quota to accrue.
+    pub is_implied: bool,
+}
+
+impl Queue {
+    /// It is as long as a queue can be, because a request in it may well be a correct login.
+    pub(crate) const IMPLIED: Queue = Queue {
+        size: SIZE_MAX,
+        timeout_ns: TIMEOUT_DEFAULT_NS,
+        is_implied: true,
+    };
 }
 
 /// A number by which a request sorts its queues of one kind (rates, or slots). The lowest comes
@@ -230,7 +241,7 @@ pub(crate) fn check(rule: &Rule) -> Result<(), RuleError> {
     }
     let (first, why) = if rule.delay.is_some() {
         ("delay", "both make a request wait for this rule; keep one")
-    } else if rule.overdraft != Overdraft::Off {
+    } else if rule.overdraft.is_stated() {
         (
             "overdraft",
             "a cost that is recorded in any case cannot wait",

@@ -275,7 +275,7 @@ fn attributes(trusted: Networks, block: &Block) -> Result<Attributes, RuleError>
             trusted_proxies: trusted,
             // Each address is a client of its own.
             ipv4_prefix: 32,
-            ipv6_prefix: 128,
+            ipv6_prefix: None,
         },
         place: Some(block.place.clone()),
     };

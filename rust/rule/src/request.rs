@@ -254,7 +254,7 @@ impl Aside {
         let Some(rule) = table.rule(index) else {
             return;
         };
-        if !rule.replaces.is_empty() && !self.replacing.contains(&index) {
+        if table.replacing.replaces_any(index) && !self.replacing.contains(&index) {
             self.replacing.push(index);
         }
         if rule.last && !self.lasts.contains(&index) {

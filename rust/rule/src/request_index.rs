@@ -10,12 +10,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use arrayvec::ArrayVec;
+use smallvec::SmallVec;
+
 use crate::attributes::value::Values;
-use crate::attributes::{AttributeRef, Found, Glob};
-use crate::condition::Test;
+use crate::attributes::{AttributeRef, Found, Glob, SentPath};
+use crate::condition::{Kind, Test};
 use crate::index::Shape;
 use crate::limits::MAX_REQUEST_RULES;
 use crate::matches::{RuleIdx, merge};
+use crate::normal_form;
 use crate::rule::Rule;
 use crate::step::Step;
 
@@ -69,8 +73,12 @@ impl DomainIndex {
                 by_value: BTreeMap::new(),
             });
             lookup.rules.push(*rule);
-            for &value in &rarest.values {
-                lookup.by_value.entry(value.into()).or_default().push(*rule);
+            for value in &rarest.values {
+                lookup
+                    .by_value
+                    .entry(value[..].into())
+                    .or_default()
+                    .push(*rule);
             }
         }
         Self {
@@ -104,7 +112,7 @@ impl DomainIndex {
         merge(
             || self.candidates(values),
             |rule| {
-                // A value and its normal form can both lead to one rule, which is visited only
+                // Several readings of a value can lead to one rule, which is visited only
                 // once.
                 if previous != Some(rule) {
                     previous = Some(rule);
@@ -139,18 +147,40 @@ struct Lookup {
 }
 
 impl Lookup {
-    /// The rules for the attribute's value, and the rules for its normal form.
-    fn candidates(&self, values: &(impl Values + ?Sized)) -> [&[RuleIdx]; 2] {
+    /// The rules for each reading of the attribute's value.
+    fn candidates(&self, values: &(impl Values + ?Sized)) -> ArrayVec<&[RuleIdx], 5> {
+        let mut lists = ArrayVec::new();
         match values.value(&self.name, self.attribute) {
-            Found::Value(value) => {
-                let normal = values.normal_form(&self.name, self.attribute);
-                let for_normal = normal.map_or(&[][..], |normal| self.rules_for(normal));
-                [self.rules_for(value), for_normal]
+            Found::Value(path) if matches!(self.attribute, AttributeRef::Path(_)) => {
+                lists.push(self.rules_for_path(path));
+                match values.sent_path(self.attribute) {
+                    SentPath::AsValue | SentPath::Unexamined => {}
+                    SentPath::Rewritten(sent) => lists.push(self.rules_for_path(sent)),
+                    SentPath::Unusual(readings) => {
+                        lists.extend(readings.all().map(|path| self.rules_for_path(path)));
+                    }
+                }
             }
-            Found::Absent => [&[], &[]],
+            Found::Value(value) => {
+                lists.push(self.rules_for(value));
+                if *self.name == *b"host" {
+                    lists.push(self.rules_for(&normal_form::host(value)));
+                }
+            }
+            Found::Absent => {}
             // The attribute is unreadable. All its rules are candidates, because evaluating them is
             // what reports the failure.
-            Found::Failed => [&self.rules, &[]],
+            Found::Failed => lists.push(&self.rules[..]),
+        }
+        lists
+    }
+
+    fn rules_for_path(&self, path: &[u8]) -> &[RuleIdx] {
+        match self.shape {
+            Shape::Prefix(length) => {
+                self.rules_for(&in_lower_case(path.get(..length).unwrap_or(path)))
+            }
+            _ => self.rules_for(&in_lower_case(without_final_slashes(path))),
         }
     }
 
@@ -163,13 +193,53 @@ impl Lookup {
     }
 }
 
+fn in_lower_case(text: &[u8]) -> SmallVec<[u8; 1_024]> {
+    text.iter().map(u8::to_ascii_lowercase).collect()
+}
+
+fn without_final_slashes(mut path: &[u8]) -> &[u8] {
+    while let Some(rest) = path.strip_suffix(b"/") {
+        path = rest;
+    }
+    path
+}
+
 /// A necessary condition of a rule: the `shape` part of an attribute is one of `values`.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Requirement<'r> {
     attribute: AttributeRef,
     shape: Shape,
-    values: BTreeSet<&'r [u8]>,
+    values: BTreeSet<Vec<u8>>,
     name: &'r [u8],
+}
+
+impl<'r> Requirement<'r> {
+    /// Requires one of `texts`, as the whole value if `is_exact`, or else at its start.
+    ///
+    /// Prefixes are cut to a common length, so `/api/` and `/admin/` give `/api` and `/adm`. A path
+    /// is indexed in lower case and without a final slash, since it matches loosely.
+    fn new(name: &'r [u8], attribute: AttributeRef, texts: &[&[u8]], is_exact: bool) -> Self {
+        let mut values = Vec::from_iter(texts.iter().map(|text| match attribute {
+            AttributeRef::Path(_) => {
+                without_final_slashes(&normal_form::readable(text)).to_ascii_lowercase()
+            }
+            _ => text.to_vec(),
+        }));
+        let mut shape = Shape::Exact;
+        if !is_exact {
+            let length = values.iter().map(Vec::len).min().unwrap_or(0);
+            shape = Shape::Prefix(length);
+            for value in &mut values {
+                value.truncate(length);
+            }
+        }
+        Requirement {
+            attribute,
+            shape,
+            values: values.into_iter().collect(),
+            name,
+        }
+    }
 }
 
 /// The necessary conditions of a rule by which it could be indexed. `only_if` counts only if it has
@@ -181,47 +251,31 @@ fn requirements<'r>(rule: &'r Rule, step: &Step) -> Vec<Requirement<'r>> {
         let (shape, value) = Shape::of(&entry.value);
         // A fallback stands in for an absent value, so an entry with one requires nothing.
         if shape != Shape::Any && entry.fallback.is_none() {
-            found.push(Requirement {
-                attribute: *attribute,
-                shape,
-                values: BTreeSet::from([value]),
-                name: &entry.key,
-            });
+            let is_exact = shape == Shape::Exact;
+            found.push(Requirement::new(&entry.key, *attribute, &[value], is_exact));
         }
     }
     if let [alternative] = &*rule.only_if {
         // The compiled clauses, which are in the same order and hold the references.
         let all = step.only_if.alternatives().flatten();
         for (clause, bound) in alternative.clauses.iter().zip(all) {
-            if let Some((shape, values)) = literals(&clause.test) {
-                found.push(Requirement {
-                    attribute: bound.operand.at,
-                    shape,
-                    values,
-                    name: &clause.key,
-                });
+            // A network has no leading text, and neither has a pattern that starts with a wildcard.
+            let Test::Like(patterns) = &clause.test else {
+                continue;
+            };
+            let leading: Option<Vec<_>> = patterns.iter().map(Glob::leading_text).collect();
+            if let Some(texts) = leading
+                && bound.kind != Kind::Network
+            {
+                let is_exact = patterns.iter().all(Glob::is_literal);
+                found.push(Requirement::new(
+                    &clause.key,
+                    bound.operand.at,
+                    &texts,
+                    is_exact,
+                ));
             }
         }
     }
     found
-}
-
-/// The exact values of a test, or else its patterns' leading text cut to a common length.
-///
-/// `/api/*` and `/admin/*` give the 5-byte prefixes `/api/` and `/admi`. Returns `None` for
-/// networks, or if a pattern does not start with text.
-fn literals(test: &Test) -> Option<(Shape, BTreeSet<&[u8]>)> {
-    let Test::Like(patterns) = test else {
-        return None;
-    };
-    let leading: BTreeSet<_> = patterns
-        .iter()
-        .map(Glob::leading_text)
-        .collect::<Option<_>>()?;
-    if patterns.iter().all(Glob::is_literal) {
-        return Some((Shape::Exact, leading));
-    }
-    let len = leading.iter().map(|text| text.len()).min()?;
-    let prefixes = leading.into_iter().map(|text| &text[..len]);
-    Some((Shape::Prefix(len), prefixes.collect()))
 }

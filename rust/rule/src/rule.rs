@@ -9,7 +9,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::address_keys::AddressForm;
 pub use crate::algorithm::{Algorithm, Sliding};
+use crate::bindings::STATUS;
 use crate::condition::{Alternative, Clause, Shown};
 use crate::config::TiersConfig;
 use crate::control::Switch;
@@ -78,7 +80,7 @@ impl Mode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Matching {
-    /// The default. The rule matches a descriptor of its domain that has the same keys, in any
+    /// The rule matches a descriptor of its domain that has the same keys, in any
     /// order, if every value matches. Every rule that matches applies, in configuration order, with
     /// no cap on their number or on the length of a value. A disabled rule never matches.
     ///
@@ -259,6 +261,12 @@ pub struct Rule {
     pub descriptors: Vec<DescriptorPattern>,
     /// How the rule is matched.
     pub matching: Matching,
+    /// Whether the author has left `match` out. The rule then has [`Matching::All`], which an
+    /// adapter that is given requests changes with [`Rule::apply_to_requests`].
+    pub is_match_implied: bool,
+    /// How the adapter passes an address in each of `descriptors`. It may be empty, which stands
+    /// for [`AddressForm::Text`] in all.
+    pub address_forms: Vec<AddressForm>,
     /// Limiters of this domain whose rules are skipped for a request to which this rule applies. A
     /// dry run displaces only other dry runs, unless it comes from an envoyproxy/ratelimit file.
     pub replaces: Vec<String>,
@@ -279,6 +287,8 @@ pub struct Rule {
     pub metric_values: Vec<String>,
     /// How the members share the limit.
     pub pace: Pace,
+    /// Whether the author has left `pace` out, so that it follows from the size of the limit.
+    pub is_pace_implied: bool,
     /// A cap on the number of counters the rule may hold.
     pub cardinality: Option<u32>,
     /// The part of the limit, in parts per million, that members may hold back as unreplicated
@@ -360,6 +370,44 @@ impl Rule {
     pub fn asks_owner(&self) -> bool {
         let is_exact = self.pace == Pace::Exact || queue::is_for_rate(self);
         is_exact && self.mode == Mode::Enforce
+    }
+
+    /// The queue that the rule's author has written, as opposed to an implied one.
+    pub fn stated_queue(&self) -> Option<Queue> {
+        self.queue.filter(|queue| !queue.is_implied)
+    }
+
+    /// Makes a rule without `match` pick its key from a request's attributes, with the same
+    /// counters and digest. A rule that can only be meant for descriptors stays as it is: one that
+    /// repeats a key, requires an empty value, or counts by `status`, which marks a response.
+    pub fn apply_to_requests(&mut self) {
+        let sorted = self.sorted_descriptors();
+        let repeats_key = sorted.array_windows().any(|[a, b]| a.key == b.key);
+        let needs_descriptor = |part: &&DescriptorPattern| {
+            part.key == STATUS.as_bytes() || part.value == ValuePattern::Exact(Vec::new())
+        };
+        if self.is_match_implied && !repeats_key && !sorted.iter().any(needs_descriptor) {
+            self.matching = Matching::Request;
+        }
+    }
+
+    /// The `match` that the author has written, or else `all`.
+    pub(crate) fn written_matching(&self) -> Matching {
+        if self.is_match_implied {
+            Matching::All
+        } else {
+            self.matching
+        }
+    }
+
+    /// The time over which the rule remembers a hit: its window, or the longer of a token bucket's
+    /// period and the time that it takes to fill. It is 0 under `concurrency`.
+    pub fn memory_ns(&self) -> u64 {
+        match self.algorithm.burst() {
+            _ if self.is_concurrency() => 0,
+            Some(_) => self.algorithm.period_ns().max(self.period_ns()),
+            None => self.algorithm.period_ns(),
+        }
     }
 
     /// Whether the rule has `estimate` or `cost`.
@@ -483,15 +531,9 @@ impl Rule {
     /// `overdraft: reference` and a bare `reference: tree` are left out. They only say that the
     /// rule was converted from an envoyproxy/ratelimit file.
     fn fmt_handling(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.pace == Pace::Exact {
-            f.write_str(" pace=exact")?;
-        }
-        if let Some(Queue { size, timeout_ns }) = self.queue {
-            write!(
-                f,
-                " queue={size} queue_timeout={}",
-                DurationText(timeout_ns)
-            )?;
+        if let Some(queue) = self.stated_queue() {
+            let timeout = DurationText(queue.timeout_ns);
+            write!(f, " queue={} queue_timeout={timeout}", queue.size)?;
         }
         if let Some(name) = &self.queue_fair_by {
             write!(f, " queue_fair_by={}", quoted_if_needed(name))?;
@@ -569,10 +611,13 @@ impl fmt::Display for Rule {
             write!(f, " cardinality={cardinality}")?;
         }
         write!(f, " mode={}", self.mode_word())?;
-        if let Some(members) = self.pace.members() {
-            write!(f, " pace=strict members={members}")?;
+        if self.mode.counts() {
+            write!(f, " pace={}", self.effective_pace().word())?;
         }
-        if self.matching != Matching::All {
+        if let Some(members) = self.pace.members() {
+            write!(f, " members={members}")?;
+        }
+        if self.written_matching() != Matching::All {
             write!(f, " match={}", self.matching.word())?;
         }
         if !self.replaces.is_empty() {

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use crate::address_keys::{self, AddressForm};
 use crate::attributes::{AttributeRef, Attributes, BoundAttributes, SourceNames};
 use crate::billed::Billed;
 use crate::bindings::{Bindings, Bound, Operand, UNBOUND};
@@ -19,7 +20,6 @@ use crate::dependencies;
 use crate::error::RuleError;
 use crate::lists::{List, followed, list_of};
 use crate::meter::Meter;
-use crate::overdraft::Overdraft;
 use crate::own_limits::is_scaled;
 use crate::rule::{Matching, Mode, Rule, ValuePattern};
 use crate::tier::BoundTiers;
@@ -40,6 +40,10 @@ pub(crate) struct Step {
     pub(crate) has_charge: bool,
     /// Whether its key is a hash of its values as they are, with none shared or rewritten.
     pub(crate) hashes_values: bool,
+    /// How an address is counted in each entry of its descriptor.
+    pub(crate) addresses: Box<[AddressForm]>,
+    /// The first of `addresses`, which a key of one value reads without a cache miss.
+    pub(crate) first_address: AddressForm,
     /// Whether a request's limit cannot be given as one plain number, as with `limit_from`, a token
     /// bucket with tiers, or a tier of 0 or `unlimited`. The pipeline then finds the limit later.
     /// See [`crate::own_limits::is_deferred`].
@@ -74,7 +78,10 @@ impl Step {
     /// The step of a rule that depends only on its descriptor.
     fn new(rule: &Rule, attributes: &Attributes) -> Step {
         let shared = shared_positions(rule);
+        let addresses = address_keys::forms_of(rule, attributes.scope(&rule.domain));
         Step {
+            first_address: addresses.first().copied().unwrap_or(AddressForm::Whole),
+            addresses,
             is_rare: is_rare(rule),
             has_flag: rule.switch.is_some(),
             has_charge: rule.charge.is_some(),
@@ -127,8 +134,6 @@ pub(crate) struct Steps {
     pub(crate) attributes: BoundAttributes,
     /// The names of the raw attributes, which the caller has to supply.
     pub(crate) sources: SourceNames,
-    /// Whether any rule has `replaces` or `last`.
-    pub(crate) any_displaces: bool,
     /// Whether any rule has `cost` or `estimate`.
     pub(crate) any_prices: bool,
 }
@@ -146,9 +151,6 @@ impl Steps {
             flags: Vec::new(),
             attributes,
             sources,
-            any_displaces: rules
-                .iter()
-                .any(|rule| rule.last || !rule.replaces.is_empty()),
             any_prices: rules.iter().any(Rule::has_price),
         };
         let mut known = BTreeMap::new();
@@ -194,7 +196,7 @@ fn is_rare(rule: &Rule) -> bool {
     rule.mode != Mode::Enforce
         || rule.charge.is_some()
         || defers_limit(rule)
-        || rule.overdraft != Overdraft::Off
+        || rule.overdraft.is_stated()
         || rule.delay.is_some()
         || rule.ban_seconds.is_some()
         // The one member that owns the key has to grant the quota.

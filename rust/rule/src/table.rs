@@ -7,8 +7,9 @@
 //!
 //! The `any_*` answers let a request skip the features that no rule uses.
 
+use crate::address_keys::AddressForm;
 use crate::attributes::value::Values;
-use crate::attributes::{Attributes, BoundAttributes, SourceNames};
+use crate::attributes::{AttributeRef, Attributes, BoundAttributes, SourceNames};
 use crate::bindings::UNBOUND;
 use crate::canonical::Sorted;
 use crate::conflicts::check_conflicts;
@@ -18,7 +19,7 @@ use crate::identity::{
     CounterIdentity, LimitDigest, digests_of, fingerprint_of, stable_identities,
 };
 use crate::index::Index;
-use crate::key::{Key, KeyHasher, ValueHasher};
+use crate::key::{Key, KeyHasher};
 use crate::limits::MAX_MATCHED_RULES;
 use crate::log_line::LogValues;
 use crate::matches::{MatchReport, Matches, merge};
@@ -56,9 +57,10 @@ pub struct RuleTable {
     /// For each domain, the rules that its requests evaluate.
     pub(crate) programs: Programs,
     /// The compiled form of each rule, with the names of its attributes resolved.
-    steps: Steps,
+    pub(crate) steps: Steps,
     /// Which rules each rule's `replaces` removes from a request.
-    replacing: Replacing,
+    pub(crate) replacing: Replacing,
+    any_aside: bool,
     any_unlimited: bool,
     any_exact: bool,
     /// For each rule, what its requests hold and the unit that it counts in. Empty if every rule
@@ -109,7 +111,10 @@ impl RuleTable {
         let digests = digests_of(&rules, attributes);
         let mut names: Vec<RuleIdx> = (0..=RuleIdx::MAX).take(rules.len()).collect();
         names.sort_by_key(|index| full_name(&rules, *index));
+        let replacing = Replacing::of(&rules);
         let table = RuleTable {
+            any_aside: (rules.iter().zip(0..=RuleIdx::MAX))
+                .any(|(rule, index)| rule.last || replacing.replaces_any(index)),
             meters: Vec::new(),
             any_holds: false,
             any_queues: rules.iter().any(|rule| rule.queue.is_some()),
@@ -124,7 +129,7 @@ impl RuleTable {
             programs: Programs::new(&rules, &steps),
             steps,
             any_exact: rules.iter().any(Rule::asks_owner),
-            replacing: Replacing::of(&rules),
+            replacing,
             forest: Forest::new(&rules),
             any_unlimited: rules.iter().any(|rule| rule.mode == Mode::Unlimited),
             rules,
@@ -234,7 +239,9 @@ impl RuleTable {
         entries: &[(&[u8], &[u8])],
         generation: u32,
     ) -> Option<Key> {
-        self.key_with_identities(&self.key_identities, hasher, rule, entries, generation)
+        self.with_counted(rule, entries, |entries| {
+            self.key_with_identities(&self.key_identities, hasher, rule, entries, generation)
+        })
     }
 
     /// The hash by which a flag's percentage selects keys. Unlike [`RuleTable::key`], it depends on
@@ -246,27 +253,31 @@ impl RuleTable {
         entries: &[(&[u8], &[u8])],
     ) -> Option<Key> {
         // A reset must not change the selection, so the generation is always 0.
-        self.key_with_identities(&self.identities, hasher, rule, entries, 0)
+        self.with_counted(rule, entries, |entries| {
+            self.key_with_identities(&self.identities, hasher, rule, entries, 0)
+        })
     }
 
-    /// A faster [`RuleTable::key`], for a rule that counts each value of a single entry, and has no
-    /// flag, condition, tier, `replaces`, `last` or `reference`. `None` for any other rule, and for
-    /// `match: request`.
-    pub fn value_hasher(&self, index: RuleIdx) -> Option<ValueHasher> {
+    /// How an address is counted, if a rule only counts each value of a single raw entry, and has
+    /// no flag, condition, tier, `replaces`, `last` or `reference`. `None` for any other rule.
+    pub fn sole_entry(&self, index: RuleIdx) -> Option<AddressForm> {
         let rule = self.rule(index)?;
-        let counts_each = matches!(&*rule.descriptors, [only] if only.value == ValuePattern::Any)
-            && self.step(index)?.hashes_values;
-        let alone = rule.matching != Matching::Request && rule.replaces.is_empty() && !rule.last;
-        let identity = *self.key_identities.get(usize::from(index))?;
-        if counts_each && alone && self.is_plain(index) {
-            Some(ValueHasher::new(identity))
-        } else {
-            None
-        }
+        let step = self.step(index)?;
+        let [only] = &*rule.descriptors else {
+            return None;
+        };
+        let is_raw = match &step.sole_key {
+            _ if rule.matching != Matching::Request => true,
+            Some(key) => matches!(key.at, AttributeRef::Source(_)) && key.at != step.status,
+            None => false,
+        };
+        let counts_each = only.value == ValuePattern::Any && step.hashes_values;
+        (is_raw && counts_each && rule.is_plain() && !self.can_lift(index))
+            .then_some(step.first_address)
     }
 
     #[inline]
-    fn key_with_identities(
+    pub(crate) fn key_with_identities(
         &self,
         identities: &[CounterIdentity],
         hasher: &KeyHasher,
@@ -323,7 +334,12 @@ impl RuleTable {
     /// skipped.
     #[inline]
     pub fn any_aside(&self) -> bool {
-        self.steps.any_displaces
+        self.any_aside
+    }
+
+    /// Whether a rule can displace any other.
+    pub fn can_lift(&self, index: RuleIdx) -> bool {
+        self.rule(index).is_some_and(|rule| rule.last) || self.replacing.replaces_any(index)
     }
 
     #[inline]

@@ -39,7 +39,7 @@ impl SubSpec {
         }
         // Under `overdraft` or `reserve`, a cost is recorded after it is spent, so a token bucket
         // must be able to owe more than its capacity.
-        if rule.overdraft != gabion_rule::Overdraft::Off || rule.reserve {
+        if rule.overdraft.is_stated() || rule.reserve {
             plan = plan.map_bucket(GcraPlan::with_overdraft);
         }
         SubSpec {

@@ -26,8 +26,9 @@ pub(crate) fn keys_from(rules: &RuleTable, rule: usize, text: &[u8]) -> Vec<Targ
     // `text`, and is left out.
     let fallback = counted_by(rules, index, &Descriptor::new());
     for attribute in rules.scope(rule).iter() {
-        let (Derivation::Lookup { from, .. } | Derivation::Capture { from, .. }) =
-            &attribute.derivation
+        let (Derivation::Lookup { from, .. }
+        | Derivation::Capture { from, .. }
+        | Derivation::Normalize { from }) = &attribute.derivation
         else {
             continue;
         };

@@ -16,6 +16,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use gabion_observe::key_id::id_in;
 use gabion_rule::Matching;
+use gabion_rule::address_keys::counted_network;
 use gabion_rule::lists::entries_of;
 use gabion_rule::network::{Network, Prefixes};
 
@@ -82,7 +83,8 @@ impl KeyForm {
     fn mistake(self, value: &str) -> Option<String> {
         let is_key = match (self, value.parse::<Network>()) {
             (KeyForm::Address { prefixes, .. }, Ok(network)) => {
-                prefixes.network(network.first()) == network
+                let first = network.first();
+                prefixes.network(first) == network || counted_network(first) == network
             }
             // The key is a constant, or has more text beside the address.
             (KeyForm::NoAddress, Ok(_)) => {

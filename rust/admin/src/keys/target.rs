@@ -20,6 +20,7 @@ use gabion_observe::masking::MASK;
 use gabion_observe::masking::masked_limiter;
 use gabion_observe::overrides::Override;
 use gabion_observe::sampling::text::Formatter;
+use gabion_pipeline::former_keys::Stored;
 use gabion_rule::attributes::Derivation;
 use gabion_rule::attributes::given::{Scope, with_given};
 use gabion_rule::manual::Kind;
@@ -63,8 +64,8 @@ struct LimitOverride {
 #[derive(Clone, Copy)]
 struct Keys {
     key: Key,
-    /// The other hash of a limit override, whose stored counts can be under either. A reset must
-    /// clear that counter too.
+    /// The other hash of a limit override or of an address, whose stored counts can be under
+    /// either. A reset must clear that counter too.
     other: Key,
 }
 
@@ -438,9 +439,26 @@ impl<'a> Target<'a> {
         let entries = counted_by(rules, index, entries)?;
         let entries = borrowed(&entries);
         let generation = limit.state.generation;
-        rules
-            .key(hasher, index, &entries, generation)
-            .map(Keys::of_id)
+        let key = rules.key(hasher, index, &entries, generation)?;
+        let former = rules.former_key(hasher, index, &entries, generation);
+        let (Some(former), Some((table, at))) = (former, limit.state.table) else {
+            return Some(Keys::of_id(key));
+        };
+        let stored = Stored {
+            rules,
+            rule: index,
+            generation,
+            table,
+            index: at,
+        };
+        Some(if stored.keeps(former, key, || admin.now()) {
+            Keys {
+                key: former,
+                other: key,
+            }
+        } else {
+            Keys::of_id(key)
+        })
     }
 }
 

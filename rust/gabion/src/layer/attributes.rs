@@ -27,7 +27,7 @@ static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 #[derive(Default)]
 pub(super) struct Standard<'p> {
     method: Option<&'p [u8]>,
-    path: Option<Cow<'p, [u8]>>,
+    path: Option<&'p [u8]>,
     host: Option<Cow<'p, [u8]>>,
     forwarded: Option<Cow<'p, [u8]>>,
     peer: Option<AddressText>,
@@ -38,10 +38,7 @@ impl<'p> Standard<'p> {
         for field in fields {
             match field {
                 Field::Method => self.method = Some(parts.method.as_str().as_bytes()),
-                Field::Path => {
-                    let path = full_uri(parts).path().as_bytes();
-                    self.path = Some(Field::Path.value(path, Router::Library));
-                }
+                Field::Path => self.path = Some(full_uri(parts).path().as_bytes()),
                 Field::Host => self.host = Some(host(parts)),
                 Field::Forwarded => self.forwarded = Some(forwarded(parts)),
                 Field::Peer => self.peer = peer_ip(parts).map(AddressText::of),
@@ -56,7 +53,7 @@ impl<'p> Standard<'p> {
     pub(super) fn each<'s>(&'s self, mut add: impl FnMut(Entry<'s>)) {
         for (name, value) in [
             ("method", self.method),
-            ("path", self.path.as_deref()),
+            ("path", self.path),
             ("host", self.host.as_deref()),
             ("forwarded", self.forwarded.as_deref()),
             ("peer", self.peer.as_ref().map(AddressText::bytes)),

@@ -14,6 +14,7 @@ use gabion_pipeline::{Check, Location, Summary};
 use gabion_rule::policy::FlagSpec;
 use gabion_rule::{Denial, Mode, Overdraft, OverrideUnit, Pace, Rule, RuleIdx, RuleTable};
 
+use super::budget::Checked;
 use super::domain::Domain;
 use crate::http_request::{Field, Needs};
 use crate::runtime::{self, Resources, Ruleset};
@@ -71,6 +72,8 @@ pub(crate) struct Policy {
     /// Whether any rule comes from envoyproxy/ratelimit's files, which cannot state `overdraft`.
     #[cfg_attr(not(feature = "exact"), allow(dead_code))]
     pub(super) infers_overdraft: bool,
+    /// Whether any rule has been checked with 0 hits. It outlives the policy.
+    pub(super) budgets: Arc<Checked>,
     /// Whether limit overrides ask the owners of their keys, as exact rules do.
     has_exact_overrides: bool,
 }
@@ -92,8 +95,10 @@ pub(super) struct RuleState {
     of_workers: OnceLock<Box<[OnceLock<Arc<RuleStats>>]>>,
     /// Throttles the rule's denial log.
     pub(super) denials: Gate,
+    pub(super) checked: Checked,
+    /// Throttles the warning that the rule needs `overdraft`.
     #[cfg(feature = "exact")]
-    pub(super) budget: super::remote::BudgetUse,
+    pub(super) overdraft_warning: gabion_support::throttle::Throttle,
 }
 
 impl RuleState {
@@ -135,6 +140,7 @@ impl Policy {
             may_park: table.may_park() || has_exact_overrides,
             holds_grants: crate::exact::holds_grants(table),
             infers_overdraft: overdrafts.any(|overdraft| overdraft == Overdraft::Reference),
+            budgets: before.map_or_else(Arc::default, |before| Arc::clone(&before.budgets)),
             has_exact_overrides,
             tests_status: tests_status(table),
             sole: sole_rule(table, &rules.domain),
@@ -303,6 +309,7 @@ impl runtime::Policy for Policy {
             plans: self.plans.clone(),
             states: self.states.clone(),
             labels: self.labels.clone(),
+            budgets: Arc::clone(&self.budgets),
             ..*self
         }
     }

@@ -29,7 +29,6 @@ use super::run::OpenRequest;
 use crate::in_flight::Held;
 use crate::runtime::{self, Applied, Engine, Error, Options, Resources, Ruleset, Runtime, Setup};
 pub use attempt::{Attempt, Delay, Findings, Outcome, Verdict};
-pub(super) use budget::BudgetUse;
 pub use call::{Call, Caller, Descriptor, LimitOverride, Selection};
 use select::Selecting;
 

@@ -12,7 +12,7 @@ use gabion_observe::verdict_log::{Subject, VerdictLine};
 use gabion_pipeline::caller::Caller;
 use gabion_pipeline::clients::{Client, counts_by_address, counts_by_forwarded, forwarded_in_key};
 use gabion_pipeline::lifecycle::{Catalog, Host};
-use gabion_rule::queue::Tenant;
+use gabion_rule::queue::{Queue, Tenant};
 use gabion_rule::{ClusterTime, Dropped, Matching, Rule, RuleIdx, RuleTable, Scan};
 use gabion_table::RawMem;
 use gabion_table::denied::DeniedKeys;
@@ -74,7 +74,11 @@ impl SelectOne for Listed<'_> {
         let all = Descriptor(descriptor.all.entries());
         // Rules with `match: request` pick attributes from `all`. Other rules must match `pairs` as
         // a whole.
-        selector.request(domain, descriptor.pairs.map(Descriptor), all)
+        let matched = selector.request(domain, descriptor.pairs.map(Descriptor), all);
+        if self.descriptors.len() > 1 && descriptor.pairs.is_some() {
+            selector.keep_whole_matches(all.0.len());
+        }
+        matched
     }
 }
 
@@ -267,10 +271,11 @@ impl recorder::Request for Request<'_> {
     /// A proxy's `Frame` has derived the key's values already. Otherwise they are derived again
     /// from the descriptor.
     fn read_key<T>(&self, check: &Check, read: impl FnOnce(&[Entry<'_>]) -> T) -> Option<T> {
+        let table = self.policy.ruleset.table();
+        let read = |key: &[Entry<'_>]| table.with_counted(check.rule, key, read);
         Some(match self.descriptors.get(check.descriptor)?.all {
             All::Framed(frame) => read(&frame.key(check.rule)),
             All::Listed(_) | All::InFirst => {
-                let table = self.policy.ruleset.table();
                 self.descriptor(check)?.with_key(table, check.rule, read)
             }
         })
@@ -350,7 +355,18 @@ impl Host for Request<'_> {
     }
 
     fn exact_name(&self, check: &Check) -> Option<u64> {
+        if check.stays_local {
+            return None;
+        }
         self.policy.exact_name(check.rule)
+    }
+
+    #[inline]
+    fn queue(&self, check: &Check) -> Option<Queue> {
+        if check.stays_local {
+            return None;
+        }
+        self.policy.ruleset.rules.queue(check.rule)
     }
 
     fn note_wait(&self, check: &Check, tenant: Tenant, waited_ns: u64) {

@@ -16,6 +16,7 @@ use gabion_pipeline::lifecycle::{Decided, End, Estimate};
 use gabion_pipeline::run::{Charged, Progress};
 use gabion_rule::{ClusterTime, Dropped, RuleIdx};
 
+use super::budget;
 use super::clock::Stopwatch;
 use super::decider::Reporter;
 use super::decision::Decision;
@@ -264,6 +265,7 @@ impl Request<'_> {
             one,
             is_first: open.is_none_or(|open| !open.flight.is_resumed()),
             is_rare: open.is_some()
+                || self.policy.budgets.concern(self.hits)
                 || context
                     .as_ref()
                     .is_some_and(|context| context.prices.is_some()),
@@ -373,6 +375,9 @@ impl Request<'_> {
         if let Some(prices) = context.as_ref().and_then(|context| context.prices) {
             self.price(batch, estimate, prices);
             estimate = Estimate::Each;
+        } else if self.frame.is_none() {
+            // A proxy has no caller that could check first, and state the cost afterwards.
+            budget::infer_overdrafts(self.policy, &mut batch.checks);
         }
         let mut open = context.map(|context| context.open.get_or_insert_default());
         let is_first = open.as_ref().is_none_or(|open| !open.flight.is_resumed());
@@ -562,13 +567,14 @@ impl Request<'_> {
             );
         }
         for check in &batch.checks {
-            // Nothing is lost if the rule asks no owner, or this member's own table is the only
-            // one.
-            if rules.exact_name(check.rule).is_none() || !services.owners.is_asking() {
+            // Nothing that was asked for is lost if the rule asks no owner or only does so by
+            // default, or if this member's own table is the only one.
+            let rule = &rules.rules()[usize::from(check.rule)];
+            if !rule.asks_owner() || rule.is_exact_by_default() || !services.owners.is_asking() {
                 continue;
             }
             if reporter.local_checks.pass_by_cluster_time(now) {
-                let rule = &rules.rules()[usize::from(check.rule)].name;
+                let rule = &rule.name;
                 let text = "a synchronous check decided an exact rule locally; use check_async";
                 tracing::warn!(event = "exact_checked_locally", rule, "{text}");
             }

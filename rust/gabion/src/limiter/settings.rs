@@ -12,7 +12,7 @@ use gabion_driver::size_tunables;
 use gabion_lists as lookups;
 use gabion_node::Tunables;
 use gabion_rule::policy::{Policy, parse_file};
-use gabion_rule::{DescriptorConfig, Rule, RuleConfig, RuleTable};
+use gabion_rule::{DescriptorConfig, Matching, Rule, RuleConfig, RuleTable};
 use gabion_support::files;
 
 use super::policy::Rules;
@@ -83,6 +83,8 @@ fn per_key_policy(rate: &str) -> Result<Policy, Error> {
     let config = RuleConfig {
         name: "default".to_owned(),
         domain: Some("app".to_owned()),
+        // Unlike `match: request`, this also counts the empty key.
+        matching: Some(Matching::All),
         descriptors: vec![DescriptorConfig::new("key")],
         rate: Some(rate.parse().map_err(|error| invalid([error]))?),
         ..RuleConfig::default()
@@ -142,6 +144,7 @@ impl Settings {
         for rule in &mut policy.rules {
             // A strict pace divides the limit into shares, and this selects the member's share.
             rule.pace = rule.pace.at(self.ordinal);
+            rule.apply_to_requests();
         }
         let table = RuleTable::with_attributes(policy.rules, &policy.attributes);
         let table = table.map_err(invalid)?.with_receiver(policy.receiver);

@@ -8,10 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use gabion_admin::control::{Registry, Switches};
+use gabion_driver::ClusterClock;
 use gabion_lists::report_invalid_limit;
 use gabion_observe::events::{Decided, Events};
 use gabion_observe::history::History;
+use gabion_pipeline::former_keys::Stored;
 use gabion_pipeline::lifecycle::{Catalog, Host};
+use gabion_rule::Key;
 use gabion_rule::policy::FlagSpec;
 use gabion_rule::queue::Tenant;
 use gabion_rule::{
@@ -73,6 +76,8 @@ pub struct Resources {
     pub slot_memory: Arc<SlotMemory>,
     /// The denied and banned keys. Without them, rules ban nobody.
     pub denied_keys: Option<Arc<DeniedKeys>>,
+    /// The cluster's clock.
+    pub clock: Arc<ClusterClock>,
 }
 
 /// The part of a policy that every adapter has.
@@ -95,6 +100,7 @@ pub struct Ruleset {
     switches: Arc<Switches>,
     /// The member's events, such as bans and thresholds, and its history. They outlive reloads.
     pub(crate) events: Arc<Events>,
+    clock: Arc<ClusterClock>,
 }
 
 impl Ruleset {
@@ -114,6 +120,7 @@ impl Ruleset {
             flags,
             hasher: resources.hasher,
             counters: resources.counters,
+            clock: resources.clock,
         }
     }
 
@@ -178,6 +185,20 @@ impl Rules for Ruleset {
     #[inline]
     fn flag(&self, flag: FlagIdx) -> Option<Share> {
         self.switches.flag(flag)
+    }
+
+    fn keeps_former_key(&self, rule: RuleIdx, former: Key, key: Key) -> bool {
+        let Some(table) = self.counters.as_deref() else {
+            return false;
+        };
+        let stored = Stored {
+            rules: &self.rules,
+            rule,
+            generation: self.generation(rule),
+            table,
+            index: rule,
+        };
+        stored.keeps(former, key, || self.clock.now())
     }
 
     fn report_invalid_limit(&self, rule: RuleIdx, error: &RuleError) {

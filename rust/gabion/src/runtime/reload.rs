@@ -243,6 +243,7 @@ impl<P: Policy> Runtime<P> {
             registry: Arc::clone(&self.registry),
             slot_memory: Arc::clone(&self.engine.policy().ruleset().slot_memory),
             denied_keys: self.engine.policy().ruleset().denied_keys.clone(),
+            clock: Arc::clone(&self.engine.clock),
         }
     }
 

@@ -160,6 +160,7 @@ impl<P: Policy> Runtime<P> {
             registry: Arc::clone(&registry),
             slot_memory: SlotMemory::new(setup.table_bytes).into(),
             denied_keys: Some(DeniedKeys::private()?.into()),
+            clock: Arc::clone(&clock),
         }));
         let rules = &policy.ruleset().rules;
         let lookup_patience = options.lookup_patience.unwrap_or(lookups::PATIENCE);

@@ -17,8 +17,8 @@ use gabion::config::not_one_of;
 use gabion::config::values::number;
 use gabion::http_request::{Field, Needs, descriptors};
 use gabion_rule::attributes::{Attributes, Networks};
-use gabion_rule::policy::MapReader;
 use gabion_rule::policy::values::{Entries, OneOrMany, parsed};
+use gabion_rule::policy::{MapReader, Policy};
 use gabion_rule::{Mode, Rule, RuleTable};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
@@ -56,6 +56,23 @@ pub(super) struct ForwardAuthConfig {
     headers: Entries<Header>,
     #[serde(deserialize_with = "reject_status")]
     reject_status: Option<StatusCode>,
+}
+
+impl ForwardAuthConfig {
+    /// Lets a rule without `match` count by a derived attribute, which no assembled descriptor has.
+    pub(super) fn apply_derived_keys(&self, policy: &mut Policy) {
+        for rule in &mut policy.rules {
+            let is_applied = self
+                .domain
+                .as_ref()
+                .is_none_or(|domain| *domain == rule.domain);
+            let scope = policy.attributes.scope(&rule.domain);
+            let mut parts = rule.descriptors.iter();
+            if is_applied && parts.any(|part| scope.named(&part.key).is_some()) {
+                rule.apply_to_requests();
+            }
+        }
+    }
 }
 
 struct Header(HeaderName);

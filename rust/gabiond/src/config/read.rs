@@ -46,6 +46,9 @@ pub(super) fn config(
     member.check(map, base, &policy.rules, &mut notices);
     watched.extend(settings.watched_file());
     watched.extend(member.shared.watched_file());
+    if let Some(section) = &settings.forward_auth {
+        section.apply_derived_keys(&mut policy);
+    }
     let rules = rule_table(map, &policy, problems);
     // Warnings about rules that will not work as written in gabiond.
     notices.extend(rules.iter().flat_map(shortfalls::warnings));

@@ -7,6 +7,7 @@ use axum::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
 use gabion::http_request::{Field, Router};
 use gabion_pipeline::clients::is_forwarded;
+use gabion_rule::normal_form;
 
 use crate::config::ForwardAuth;
 use crate::protocol::{Entry, RateLimitDescriptor, RateLimitRequest};
@@ -73,11 +74,18 @@ fn hints(headers: &HeaderMap) -> impl Iterator<Item = (Bytes, Bytes)> + '_ {
     })
 }
 
-/// The entries with these keys, in the keys' order; `None` if one is missing.
+/// The entries with these keys, in the keys' order; `None` if one is missing. A descriptor is
+/// counted as it is, so it gets the path in its normal form.
 fn select(all: &[Entry], keys: &[Vec<u8>]) -> Option<Vec<Entry>> {
-    keys.iter()
-        .map(|key| all.iter().find(|entry| entry.key == *key).cloned())
-        .collect()
+    let mut entries = Vec::with_capacity(keys.len());
+    for key in keys {
+        let mut entry = all.iter().find(|entry| entry.key == *key)?.clone();
+        if *key == *b"path" {
+            entry.value = Bytes::copy_from_slice(&normal_form::path(&entry.value));
+        }
+        entries.push(entry);
+    }
+    Some(entries)
 }
 
 fn last_value<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h [u8]> {
@@ -116,8 +124,6 @@ fn standard(headers: &HeaderMap) -> Result<[(Bytes, Bytes); 6], &'static str> {
             Field::Host => last_value(headers, "x-forwarded-host").unwrap_or_default(),
             Field::Path => uri,
         };
-        // This normalises the value. The server behind the proxy is unknown, and is assumed to read
-        // a path as nginx does.
         let value = field.value(text, Router::Unknown).into_owned();
         (Bytes::from_static(name.as_bytes()), value.into())
     }))

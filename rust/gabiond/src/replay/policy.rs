@@ -220,9 +220,11 @@ impl Policy {
 
     /// Compiles the rules for a single limiter that counts every key. So it drops `pace`, which
     /// says how members share a limit, and `cardinality`, which caps a rule's number of counters.
-    fn new(written: Vec<Rule>, derived: &Attributes) -> Result<Self, String> {
+    fn new(mut written: Vec<Rule>, derived: &Attributes) -> Result<Self, String> {
+        written.iter_mut().for_each(Rule::apply_to_requests);
         let mut rules = written.clone();
         for rule in &mut rules {
+            rule.keep_local_by_default();
             rule.pace = Pace::Fast;
             rule.cardinality = None;
         }

@@ -11,15 +11,14 @@ use arrayvec::{ArrayString, ArrayVec};
 use gabion_admin::api::KeyForm;
 use gabion_observe::sampling::text::{Formatter, Text, unescape};
 use gabion_pipeline::Entry;
+use gabion_rule::address_keys::{AddressForm, is_subscriber};
 use gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES;
-use gabion_rule::network::Prefixes;
+use gabion_rule::network::{Prefixes, address_in};
 
 use crate::admin::report::View;
-use crate::config::addresses::sole_variable;
+use crate::config::addresses::{BINARY_ADDRESS, sole_variable};
 use crate::config::catalog::Catalog;
 use crate::config::words::variables;
-
-const BINARY_ADDRESS: &str = "binary_remote_addr";
 
 /// The template from which a rule takes `key`.
 ///
@@ -33,12 +32,22 @@ pub(crate) fn template_of<'c>(catalog: &'c Catalog, rule: usize, key: &[u8]) -> 
     Some(template)
 }
 
-/// Whether a rule takes `key` from `$binary_remote_addr`.
-fn is_binary_address(catalog: &Catalog, rule: usize, key: &[u8]) -> bool {
-    matches!(
-        template_of(catalog, rule, key),
-        Some("$binary_remote_addr" | "${binary_remote_addr}")
-    )
+/// How a rule counts an address in `key`.
+fn address_form(catalog: &Catalog, rule: usize, key: &[u8]) -> Option<AddressForm> {
+    let rule = &catalog.rules.get(rule)?.rule;
+    let position = rule.descriptors.iter().position(|part| part.key == key)?;
+    rule.address_forms.get(position).copied()
+}
+
+/// Whether `value`, which a rule counts as `key`, is the bytes of `$binary_remote_addr`.
+fn is_binary_address(catalog: &Catalog, rule: usize, key: &[u8], value: &[u8]) -> bool {
+    let name = template_of(catalog, rule, key).and_then(sole_variable);
+    // A subscriber's network is text, which can have 16 bytes too.
+    let is_text = match address_form(catalog, rule, key) {
+        Some(AddressForm::Binary) => value.ends_with(b"/64"),
+        form => form == Some(AddressForm::BinaryAsText),
+    };
+    !is_text && name.is_some_and(|name| name == BINARY_ADDRESS)
 }
 
 impl View<'_> {
@@ -78,10 +87,12 @@ impl View<'_> {
     /// The inverse of [`encode`] for one value: the bytes that a request would have. It also
     /// recognises a binary address that a `map` or `set` passes on.
     pub(crate) fn decode(&self, rule: usize, key: &[u8], value: &[u8]) -> Vec<u8> {
-        let name = template_of(self.catalog, rule, key).and_then(sole_variable);
-        let addresses = &self.settings.addresses;
-        let is_binary =
-            name.is_some_and(|name| addresses.sources_of(&name).contains(BINARY_ADDRESS));
+        let template = template_of(self.catalog, rule, key);
+        let is_binary = match address_form(self.catalog, rule, key) {
+            Some(AddressForm::Binary) => !address_in(value).is_some_and(is_subscriber),
+            Some(AddressForm::BinaryAsText) => false,
+            _ => template.is_some_and(|text| self.settings.addresses.may_be_binary(text)),
+        };
         decode_as(is_binary, value)
     }
 }
@@ -100,8 +111,9 @@ pub(crate) fn encode(
 ) -> Text {
     let mut addresses = ArrayVec::<_, MAX_DESCRIPTOR_ENTRIES>::new();
     for &(key, value) in entries.iter().take(MAX_DESCRIPTOR_ENTRIES) {
-        let address = binary_address(value)
-            .filter(|address| peer == Some(*address) || is_binary_address(catalog, rule, key));
+        let address = binary_address(value).filter(|address| {
+            peer == Some(*address) || is_binary_address(catalog, rule, key, value)
+        });
         addresses.push(address.and_then(address_text));
     }
     let shown = entries

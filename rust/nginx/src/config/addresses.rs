@@ -7,6 +7,8 @@ use gabion_rule::network::Network;
 
 use crate::config::words::variables;
 
+pub(crate) const BINARY_ADDRESS: &str = "binary_remote_addr";
+
 /// The flow of addresses through one configuration.
 #[derive(Debug, Default)]
 pub(crate) struct Addresses {
@@ -46,6 +48,11 @@ impl Addresses {
     #[inline]
     pub(crate) fn forwarded_entries(&self, rule: usize) -> &[Vec<u8>] {
         self.forwarded.get(rule).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether the whole value of a template can be `$binary_remote_addr`.
+    pub(crate) fn may_be_binary(&self, template: &str) -> bool {
+        sole_variable(template).is_some_and(|name| self.sources_of(&name).contains(BINARY_ADDRESS))
     }
 
     /// The variable `name`, and every variable whose value can reach it through `map` and `set`.

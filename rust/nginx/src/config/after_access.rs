@@ -1,15 +1,37 @@
 //! `gabion_after_access`: which limits wait until a request is authenticated.
 //!
-//! Limits usually run before nginx's access checks, but a limit whose key comes from
-//! `auth_request_set` must run after them.
+//! Limits usually run before nginx's access checks. A limit that reads a variable of
+//! `auth_request_set` runs after them even without the directive.
 
-use gabion_rule::Place;
+use std::collections::BTreeSet;
+
 use gabion_rule::policy::yaml::nearest;
+use gabion_rule::{Place, RuleIdx, RuleTable};
 
 use crate::config::catalog::Catalog;
 use crate::config::error::{ConfError, did_you_mean};
 
 pub(crate) const DIRECTIVE: &str = "gabion_after_access";
+
+/// The names of the `late` rules, and of the `others` that must be decided together with them,
+/// because one lifts the other.
+pub(crate) fn with_related(
+    table: &RuleTable,
+    mut late: Vec<RuleIdx>,
+    mut others: Vec<RuleIdx>,
+) -> BTreeSet<String> {
+    let rule = |at: RuleIdx| &table.rules()[usize::from(at)];
+    let lifts = |by: RuleIdx, other: RuleIdx| {
+        let ends_before = rule(by).last && by < other && rule(by).domain == rule(other).domain;
+        ends_before || table.replaces(by, other)
+    };
+    let mut names = BTreeSet::new();
+    while let Some(at) = late.pop() {
+        names.insert(rule(at).name.clone());
+        late.extend(others.extract_if(.., |other| lifts(at, *other) || lifts(*other, at)));
+    }
+    names
+}
 
 /// The directive's words at one level, and where each was written.
 #[derive(Clone, Default)]

@@ -25,6 +25,7 @@ use crate::config::words::{Binding, DOMAIN_DEFAULT, RuleWords};
 use crate::limits::RULES_MAX;
 use crate::memory::commands::{Names, switches};
 
+mod address_forms;
 mod memory;
 mod sources;
 
@@ -34,6 +35,7 @@ pub(crate) use sources::REMOTE_ADDRESS;
 pub(crate) use sources::SourceText;
 
 const DIRECTIVE: &str = "gabion_limit_rule";
+const GENERIC_KEY: &str = "generic_key";
 
 /// A rule bound to its nginx variables and its zone.
 #[derive(Clone, Debug)]
@@ -298,8 +300,8 @@ impl Catalog {
             format!("; there are {}{near}", list.join(", "))
         };
         let why = format!(
-            "no rule of this domain has match: request; write it into gabion_rules_file, or name \
-             rules with gabion_limit{known}"
+            "no rule of gabion_rules_file reads requests in this domain; write one with by, or \
+             name rules with gabion_limit{known}"
         );
         Err(ConfError::new("gabion_domain", name, why))
     }
@@ -345,6 +347,9 @@ fn apply_instance_settings(bound: &mut Bound, settings: &Settings) -> Result<(),
     let rule = &mut bound.rule;
     if let Some(ppm) = settings.member.gossip.error_budget_ppm() {
         rule.inherit_error_budget(ppm);
+    }
+    if settings.is_local(&rule.name, bound.zone) {
+        rule.keep_local_by_default();
     }
     if settings.is_local(&rule.name, bound.zone) && rule.pace != Pace::Fast {
         let why = "it is local, so there are no members to share its limit; remove pace=";
@@ -440,10 +445,30 @@ fn bind_all(settings: &Settings, notices: &mut Vec<String>) -> Result<Vec<Bound>
     }
     for rule in &settings.file_rules {
         let words = for_file.get(&rule.name).copied();
-        let bindings = file_bindings(rule, words)?;
-        rules.push(bind_rule(rule.clone(), bindings, words, settings, &zones)?);
+        let mut rule = rule.clone();
+        if is_only_in_domain(&rule, words, settings) {
+            rule.apply_to_requests();
+        }
+        let bindings = file_bindings(&rule, words)?;
+        rules.push(bind_rule(rule, bindings, words, settings, &zones)?);
     }
     Ok(rules)
+}
+
+/// Whether only a `gabion_domain` can apply a rule of the file. Any other rule without `match` takes
+/// its key from variables, and applies where `gabion_limit` names it.
+fn is_only_in_domain(rule: &Rule, words: Option<&RuleWords>, settings: &Settings) -> bool {
+    let named = &settings.named;
+    let reads_variables = words.is_some_and(|words| check_request_rule(words).is_err());
+    // Envoy's constant names a route, which a request does not show.
+    let is_for_route = rule
+        .descriptors
+        .iter()
+        .any(|part| part.key == GENERIC_KEY.as_bytes());
+    named.domains.contains(&rule.domain)
+        && !named.rules.contains(&rule.name)
+        && !reads_variables
+        && !is_for_route
 }
 
 /// Rejects a name used in two domains, which would be ambiguous in `gabion_limit`.
@@ -517,7 +542,7 @@ fn file_bindings(rule: &Rule, words: Option<&RuleWords>) -> Result<Vec<Binding>,
         // Envoy's `generic_key` is a constant, so its template is that text, without any `$` that
         // nginx would read as a variable.
         let template = match &pattern.value {
-            ValuePattern::Exact(value) if key == "generic_key" => {
+            ValuePattern::Exact(value) if key == GENERIC_KEY => {
                 String::from_utf8_lossy(value).replace('$', "")
             }
             _ if key.chars().all(is_in_name) => {
@@ -588,6 +613,7 @@ fn bind_rule(
     {
         rule.switch = Some(switch);
     }
+    rule.address_forms = address_forms::of(&rule, &bindings, words, settings);
     Ok(Bound {
         identity: rule.identity(),
         control_ids: Names::of(&rule),

@@ -26,7 +26,6 @@ pub(crate) mod locations;
 pub(crate) mod mistakes;
 pub(crate) mod neighbours;
 pub(crate) mod outline;
-mod quotas;
 mod redirects;
 pub(crate) mod timing;
 mod unapplied;
@@ -319,10 +318,10 @@ pub(crate) fn unused_rules_file(settings: &Settings) -> Option<String> {
         return None;
     }
     let first = settings.file_rules.first()?;
-    // A rule with `match: request` is applied through its domain, and any other by its name.
-    let remedy = match first.matching {
-        Matching::Request => format!("gabion_domain {}", first.domain),
-        _ => format!("gabion_limit {}", first.name),
+    let remedy = if first.matching == Matching::Request || first.is_match_implied {
+        format!("gabion_domain {}", first.domain)
+    } else {
+        format!("gabion_limit {}", first.name)
     };
     Some(format!(
         "the rules of \"gabion_rules_file\" limit nobody; add {remedy} to a server (the first is \
@@ -331,8 +330,7 @@ pub(crate) fn unused_rules_file(settings: &Settings) -> Option<String> {
     ))
 }
 
-/// Warnings about the limits that apply nowhere, are lost in a redirect, or charge a quota for a
-/// request that a later limit rejects.
+/// Warnings about the limits that apply nowhere, or are lost in a redirect.
 pub(crate) fn misplaced_limits(
     outline: &[Directive],
     catalog: &Catalog,
@@ -345,16 +343,14 @@ pub(crate) fn misplaced_limits(
         .filter(|directive| matches!(&*directive.words[0], "http" | "stream"));
     // A level is a block with the directives that it inherits.
     let tops = Vec::from_iter(blocks.map(Level::of));
-    let rules = Rules::new(catalog, settings);
+    let rules = Rules::new(catalog);
     let mut warnings = unapplied::unapplied_rules(&tops, catalog, settings, zones);
     let bound = catalog.rules.iter();
     warnings.extend(bound.filter_map(|bound| unapplied::unreadable_flag(&bound.rule)));
     for top in &tops {
-        let is_stream = top.block.is("stream");
         for server in &top.children {
             let server = Locations::of(server, compile);
             warnings.extend(redirects::dropped_limits(&server, &rules));
-            warnings.extend(quotas::charged_rejections(&server, &rules, is_stream));
         }
     }
     warnings

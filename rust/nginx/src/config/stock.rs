@@ -173,7 +173,8 @@ impl Zone {
 
     /// Gives the zone's rule the options of the zone, and the queue of the levels that use it.
     fn add_options(&self, used: Option<&Use>, config: &mut RuleConfig) {
-        config.pace = self.options.pace;
+        // A zone behaves as in nginx, where no request waits for another instance.
+        config.pace = Some(self.options.pace.unwrap_or(PaceWord::Fast));
         config.ban = self.options.ban;
         config.ban_after = self.options.ban_after;
         if let Some(Use {
@@ -355,6 +356,7 @@ impl Zones {
             rule.config.domain = Some(domain.to_owned());
             rule.bindings[0].template.clone_from(&zone.key);
             rule.zone = Some(id.clone());
+            rule.is_prefixed_zone = true;
             settings.rules.push(rule);
             settings.named.rules.insert(id.clone());
             // A zone of connections needs only the minimum here, since its keys are in the separate

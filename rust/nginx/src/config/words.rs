@@ -51,6 +51,8 @@ pub struct RuleWords {
     pub unless_flag: Option<String>,
     /// Whether the directive sets nothing about the limit, so it may refer to a rule in the file.
     pub bare: bool,
+    /// Whether it stands for a zone of `gabion_limit_req` or `gabion_limit_conn`.
+    pub is_prefixed_zone: bool,
 }
 
 /// The `name=value` settings that nginx applies itself, instead of passing them to the rule.

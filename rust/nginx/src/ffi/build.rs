@@ -10,14 +10,14 @@ use std::sync::{Arc, OnceLock};
 
 use gabion_driver::monotonic_now;
 use gabion_observe::events::receiver_problem;
-use gabion_rule::blocked_proxies;
+use gabion_rule::block_lists;
 
 use super::body::Body;
 use super::conf::{Compiled, Draft, PerBlock, Plan, Ready};
 use super::cycle::Cycle;
 use super::parser::Conf;
 use super::text::Text;
-use super::{lint, log, lookups, order, resolve, shm};
+use super::{lint, log, lookups, order, rejections, resolve, shm};
 use crate::config::addresses::Addresses;
 use crate::config::catalog::{Bound, Catalog, REMOTE_ADDRESS};
 use crate::config::cost::is_upstream_header;
@@ -299,7 +299,7 @@ impl Draft {
         self.warn(warnings);
         self.warn(shared_bans(catalog));
         // The policy's lists of networks must know which proxies realip trusts.
-        blocked_proxies::trust(&catalog.table, &self.settings.addresses.trusted);
+        block_lists::trust(&catalog.table, &self.settings.addresses.trusted);
         self.warn(lookups::test(&catalog.table));
         self.warn(unused_rules_file(&self.settings));
         let settings = &mut self.settings;
@@ -343,6 +343,7 @@ impl Draft {
             generated_token: super::admin::GeneratedToken::of(&self),
             is_reload: previous.is_some(),
             has_delays: catalog.table.any_delays(),
+            undoes_rejections: rejections::are_possible(&self, &catalog),
             has_half_close: self.neighbours.has_half_close,
             enforced,
             generation: Cell::new(0),

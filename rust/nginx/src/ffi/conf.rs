@@ -111,6 +111,8 @@ pub(super) struct Ready {
     pub(super) is_reload: bool,
     /// Whether any rule has `delay`.
     pub(super) has_delays: bool,
+    /// See [`super::rejections`].
+    pub(super) undoes_rejections: bool,
     /// Whether any server of `stream` has `proxy_half_close on`.
     pub(super) has_half_close: bool,
     /// What its levels enforce, for the queued requests of older workers. Empty unless this
@@ -276,6 +278,8 @@ pub(super) struct LocConf {
     pub(super) is_stream: bool,
     /// `gabion_after_access`: which limits run after the access checks.
     pub(super) after_access: AfterAccess,
+    /// The names of the rules that run after the access checks because of what they read.
+    pub(super) late_rules: BTreeSet<String>,
     /// Whether it or an enclosing location has a directive that selects limits.
     ///
     /// An error page applies deferred limits only then, since its request may have failed to log
@@ -309,7 +313,7 @@ pub(super) struct Limits {
     pub(super) rules: Vec<u16>,
     /// The argument of `gabion_domain`, which applies a group of rules from the rules file.
     pub(super) domain: Option<Box<str>>,
-    /// The domain's compiled rules, unless all are disabled.
+    /// The domain's compiled rules that run in this phase, unless all are disabled.
     pub(super) program: Option<Arc<Program>>,
     pub(super) buckets: Vec<Bucket>,
     pub(super) caps: Vec<Cap>,

@@ -15,9 +15,11 @@ use ngx::ffi::{
     ngx_list_t, ngx_table_elt_t, ngx_uint_t,
 };
 
+use super::conf::Plan;
 use super::handle::{Handle, Zeroed as _, raw};
 use super::parser::Conf;
 use super::pool::ngx_str;
+use super::rejections;
 use super::request::{Handler, Request};
 use super::subject::Subject as _;
 use super::{code, outcome};
@@ -201,8 +203,10 @@ impl<'r> Request<'r> {
 /// Puts the module's filter at the head of nginx's chain of header filters.
 /// Called once for each configuration, from postconfiguration.
 pub(super) fn install_filter(cf: &mut Conf<'_>) {
-    let plan = cf.draft().plan.as_ref();
-    let filter: Handler = if plan.is_some_and(|plan| plan.charges_status) {
+    let draft = &*cf.draft();
+    let charges =
+        |plan: &Plan| plan.charges_status || rejections::are_possible(draft, &plan.catalog);
+    let filter: Handler = if draft.plan.as_ref().is_some_and(charges) {
         charging_filter
     } else {
         filter
@@ -214,9 +218,13 @@ pub(super) fn install_filter(cf: &mut Conf<'_>) {
     }
 }
 
-/// The filter for configurations with rules that charge by status. It charges after the other
-/// filters, which can still change the status, for example to 304.
+/// The filter for configurations in which a response changes counts. It charges after the other
+/// filters, which can still change the status, for example to 304. A refund comes before them, so
+/// that the client's next request finds it.
 extern "C" fn charging_filter(r: Request<'_>) -> ngx_int_t {
+    if r.is_main() {
+        rejections::settle(r);
+    }
     let result = filter(r);
     if r.is_main() && result != code::ERROR {
         outcome::on_head(r);

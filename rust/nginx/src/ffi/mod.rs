@@ -44,6 +44,7 @@ mod pauses;
 mod phase;
 mod pool;
 mod process;
+mod rejections;
 mod reloads;
 mod request;
 mod resolve;

@@ -18,7 +18,7 @@
 //! of this module, and its `limit_conn` after the queues.
 //!
 //! Usually the first handler decides the rules and `gabion_limit_req`, and the second the caps.
-//! Rules keep their charge if a cap then rejects the request, as in nginx. Where that order would
+//! If a cap then rejects the request, only [quotas](super::rejections) get their charge back. Where that order would
 //! delay a request with a slot, or charge it before a queue, the rules are *postponed*: the first
 //! handler only previews them and decides those with `delay`, and the second decides the rest.
 //!
@@ -47,12 +47,11 @@ use crate::reload::newer_limits::{Enforced, LevelCap, StoredQueue};
 use crate::request::evaluate::{Evaluator, Pass, Scratch, Stage};
 
 /// The rules that the limits name, and those of their domain.
-pub(super) fn rules<'l>(
-    limits: &'l Limits,
-    table: &'l RuleTable,
-) -> impl Iterator<Item = RuleIdx> + 'l {
-    let domain = limits.domain.iter();
-    let of_domain = domain.flat_map(|name| table.request_rules(name.as_bytes()));
+pub(super) fn rules(limits: &Limits) -> impl Iterator<Item = RuleIdx> + '_ {
+    let of_domain = limits
+        .program
+        .iter()
+        .flat_map(|program| program.request_rules());
     limits.rules.iter().chain(of_domain).copied()
 }
 
@@ -87,7 +86,7 @@ pub(super) fn arrange(limits: &mut Limits, loc: &LocConf, draft: &Draft, table: 
     let mut has_queue = false;
     let mut has_slot = false;
     let mut has_delay = false;
-    for at in rules(limits, table) {
+    for at in rules(limits) {
         has_queue |= table.queue(at).is_some();
         has_slot |= table
             .meter(at)
@@ -120,7 +119,7 @@ pub(super) fn arrange(limits: &mut Limits, loc: &LocConf, draft: &Draft, table: 
 pub(super) fn note_enforced(loc: &LocConf, table: &RuleTable, enforced: &mut Enforced) {
     let mut caps = BTreeMap::new();
     for limits in [&loc.early, &loc.deferred] {
-        for rule in rules(limits, table) {
+        for rule in rules(limits) {
             enforced.add_rule(table, rule);
         }
         if !loc.limit_conn.is_dry_run() {

@@ -23,7 +23,7 @@ use super::context::Context;
 use super::parser::Conf;
 use super::request::Request;
 use super::subject::Subject;
-use super::{code, order, outcome};
+use super::{code, order, outcome, rejections};
 use crate::leader::gossip;
 use crate::request::evaluate::{Pass, Stage};
 
@@ -57,6 +57,7 @@ pub(super) fn guarded<'r, R: Subject<'r>>(
 /// early.
 extern "C" fn log_handler(r: Request<'_>) -> ngx_int_t {
     if r.is_main() {
+        rejections::settle(r);
         outcome::on_end(r)
     } else {
         code::OK
@@ -240,11 +241,14 @@ pub(super) fn install(cf: &mut Conf<'_>) -> Option<()> {
     let waits_before_limit_conn =
         draft.neighbours.has_limit_conn && plan.catalog.table.any_queues();
     let charges_late = plan.catalog.reserves() || plan.charges_status;
+    let undoes_rejections = rejections::are_possible(draft, &plan.catalog);
     if cf.draft().settings.serves_admin {
         cf.phase(PRECONTENT, &[super::admin::handler])?;
     }
-    if charges_late {
+    if charges_late || undoes_rejections {
         cf.phase(LOG, &[log_handler])?;
+    }
+    if charges_late {
         cf.phase(PRECONTENT, &[content_marker])?;
     }
     if cf.draft().defers_limits {
@@ -273,6 +277,10 @@ pub(super) fn install(cf: &mut Conf<'_>) -> Option<()> {
         // queued request does not occupy a connection of `limit_conn` while it waits.
         let handlers = cf.phase(PREACCESS, &[second_preaccess_handler])?;
         handlers[usize::from(waits_before_limit_conn)..].rotate_right(1);
+    }
+    if undoes_rejections {
+        // Added last, so it runs before every limiter.
+        cf.phase(PREACCESS, &[rejections::preaccess_handler])?;
     }
     Some(())
 }

@@ -20,6 +20,7 @@ use super::handle::{Handle, Hook, Owned, Zeroed as _};
 use super::headers::{entries, find};
 use super::log::Log;
 use super::pool::{Pool, ngx_str};
+use super::rejections::{LIMIT_CONN_REJECTED, LIMIT_REQ_REJECTED};
 use super::subject::Subject;
 use super::tables::Module;
 use super::text::Text;
@@ -141,6 +142,16 @@ impl<'r> Subject<'r> for Request<'r> {
         let value = self.evaluate(text);
         self.edit(|r| r.method_name = present);
         value
+    }
+
+    /// Status 444 closes the connection without an error page.
+    fn has_error_status(self) -> bool {
+        self.get().err_status != 0 || self.status() == 444
+    }
+
+    fn is_rejected_by_nginx(self) -> bool {
+        self.get().limit_req_status() == LIMIT_REQ_REJECTED
+            || self.get().limit_conn_status() == LIMIT_CONN_REJECTED
     }
 
     fn is_parked(self) -> bool {

@@ -4,22 +4,25 @@
 //! the block. [`finish`] resolves them again after all blocks, because `stream` may have added
 //! rules to the catalog since.
 
+use std::sync::Arc;
+
 use gabion_pipeline::run::Sole;
 use gabion_pipeline::stats::Counter;
 use gabion_rule::dependencies;
 use gabion_rule::price::Price;
 
 use super::conf::{Draft, Limits, LocConf, Plan};
-use super::order;
 use super::parser::Conf;
 use super::uninherited::Uninherited;
+use super::{order, rejections};
+use crate::config::after_access;
 use crate::config::catalog::{Bound, Catalog};
 use crate::config::error::ConfError;
 use crate::config::level::{Domain, Names};
 use crate::config::limit_req::Bucket;
 use crate::config::lint::timing::Moment;
 use crate::config::stock::{Family, Limit};
-use crate::request::evaluate::{Block, Cap};
+use crate::request::evaluate::{Block, Cap, is_quota};
 
 /// Inherits from the level above, and checks the names. [`finish`] completes the level.
 pub(super) fn merge(
@@ -56,7 +59,6 @@ pub(super) fn merge(
     let moment = Moment {
         is_stream: loc.is_stream,
         is_internal: !loc.is_stream && cf.is_internal_location(),
-        unset: &[],
     };
     let name = cf.level_name().to_vec();
     let draft = cf.draft();
@@ -66,10 +68,23 @@ pub(super) fn merge(
     };
     // The id finds this level again after a reload, for requests in the queue of a cap.
     loc.level_id = above.level_id.child(&name, &mut draft.level_names);
-    let Phases { early, deferred } = select(loc, draft, plan)?;
+    let mut phases = select(loc, draft, plan)?;
+    if let (Some(unset), Some(inputs)) = (unset, &draft.inputs)
+        && !unset.is_empty()
+    {
+        let reads_unset = |at: &u16| {
+            let mut templates = read_at_decision(draft, plan, *at).into_iter();
+            templates.any(|template| inputs.reads_any(template, &unset))
+        };
+        let early = applied(&phases.early, &plan.catalog).map(|(at, _)| at);
+        let (late, others) = early.partition(reads_unset);
+        loc.late_rules = after_access::with_related(&plan.catalog.table, late, others);
+        phases = select(loc, draft, plan)?;
+        draft.defers_limits |= !loc.late_rules.is_empty();
+    }
+    let Phases { early, deferred } = phases;
     if loc.level.is_on() {
-        let unset = &unset.unwrap_or_default();
-        warn_if_too_early(draft, &early, Moment { unset, ..moment });
+        warn_if_too_early(draft, &early, moment);
         warn_if_too_early(draft, &deferred, moment);
         let warnings = [
             two_queues_warning(draft, [&early, &deferred]),
@@ -94,28 +109,26 @@ fn two_queues_warning(draft: &Draft, phases: [&Limits; 2]) -> Option<String> {
     let table = &draft.plan.as_ref()?.catalog.table;
     let mut caps = phases.iter().flat_map(|limits| &limits.caps);
     let zone = &caps.find(|cap| cap.queue.is_some())?.zone;
-    let named = phases.iter().flat_map(|limits| &limits.rules);
-    let domains = phases.iter().flat_map(|limits| &limits.domain);
-    let of_domains = domains.flat_map(|domain| table.request_rules(domain.as_bytes()));
-    let queued = named
-        .chain(of_domains)
-        .find(|at| table.queue(**at).is_some())?;
+    let mut rules = phases.into_iter().flat_map(order::rules);
+    let queued = rules.find(|at| table.rules()[usize::from(*at)].stated_queue().is_some())?;
     Some(format!(
         "a request holds its slot of zone {zone} while it waits in the queue of rule {}; give a \
          location only one kind of queue",
-        table.rule(*queued)?.name
+        table.rule(queued)?.name
     ))
 }
 
 /// A warning if a request takes a slot before access checks, and can wait after them.
 fn late_wait_warning(draft: &Draft, early: &Limits, deferred: &Limits) -> Option<String> {
     let table = &draft.plan.as_ref()?.catalog.table;
-    let waits = |at: u16| table.delay(at).is_some() || table.queue(at).is_some();
-    if !deferred.buckets.iter().any(Bucket::can_delay) && !order::rules(deferred, table).any(waits)
-    {
+    let waits = |at: u16| {
+        let rule = &table.rules()[usize::from(at)];
+        rule.delay.is_some() || rule.stated_queue().is_some()
+    };
+    if !deferred.buckets.iter().any(Bucket::can_delay) && !order::rules(deferred).any(waits) {
         return None;
     }
-    let mut rules = order::rules(early, table).filter_map(|at| table.rule(at));
+    let mut rules = order::rules(early).filter_map(|at| table.rule(at));
     let name = match early.caps.first() {
         Some(cap) => &*cap.zone,
         None => &*rules.find(|rule| rule.is_concurrency())?.name,
@@ -136,7 +149,7 @@ pub(super) fn finish(loc: &mut LocConf, draft: &Draft, plan: &Plan) -> Result<()
         describe_rules(limits, draft, plan);
         describe_zones(limits, loc, draft, &plan.catalog);
         order::arrange(limits, loc, draft, &plan.catalog.table);
-        find_sole_rules(limits, loc, &plan.catalog);
+        find_sole_rules(limits, loc, draft, &plan.catalog);
     }
     // Under `gabion off`, the level keeps its empty limits.
     if loc.level.is_on() {
@@ -163,9 +176,7 @@ fn describe_rules(limits: &mut Limits, draft: &Draft, plan: &Plan) {
     // The loop is skipped if no rule at all can set a flag. That keeps a reload fast where many
     // locations share a large domain.
     if has_flights || !costs.is_empty() {
-        let domain = limits.domain.iter();
-        let of_domain = domain.flat_map(|name| table.request_rules(name.as_bytes()));
-        for &at in limits.rules.iter().chain(of_domain) {
+        for at in Vec::from_iter(order::rules(limits)) {
             let rule = &catalog.rules[usize::from(at)].rule;
             limits.has_costs |= costs.contains_key(&rule.name);
             let has_queue = table.queue(at).is_some();
@@ -173,8 +184,6 @@ fn describe_rules(limits: &mut Limits, draft: &Draft, plan: &Plan) {
             limits.has_flight |= is_exact(catalog, at) || has_queue || outlasts_decision;
         }
     }
-    let domain = limits.domain.as_ref();
-    limits.program = domain.and_then(|name| table.program(name.as_bytes()).cloned());
     // A plain rule reads only its own variables, and neither overrides nor stops other rules.
     limits.is_plain =
         limits.domain.is_none() && limits.rules.iter().all(|at| catalog.is_plain(*at));
@@ -199,11 +208,13 @@ fn describe_zones(limits: &mut Limits, loc: &LocConf, draft: &Draft, catalog: &C
 }
 
 /// Enables the fast path for a level with a single rule, or a single bucket, that only counts.
-fn find_sole_rules(limits: &mut Limits, loc: &LocConf, catalog: &Catalog) {
+fn find_sole_rules(limits: &mut Limits, loc: &LocConf, draft: &Draft, catalog: &Catalog) {
     let sole = |rule, limit| Sole::of(&catalog.table, rule, catalog.locate(rule), limit);
     if let [rule] = *limits.rules
         && limits.is_plain
         && !limits.has_costs
+        // The fast path keeps no check that could be refunded.
+        && !(is_quota(&catalog.rules[usize::from(rule)].rule) && rejections::are_possible(draft, catalog))
     {
         limits.sole_rule = sole(rule, None).map(|sole| (sole, [(rule, Counter::Allowed)]));
     }
@@ -280,6 +291,10 @@ fn select(loc: &LocConf, draft: &Draft, plan: &Plan) -> Result<Phases, ConfError
         plan,
         is_stream: loc.is_stream,
     };
+    let is_late = |at: u16| {
+        loc.late_rules
+            .contains(&catalog.rules[usize::from(at)].rule.name)
+    };
     let mut phases = Phases::default();
     if let Some(Names::Rules(names)) = &loc.level.names {
         for name in names {
@@ -290,24 +305,43 @@ fn select(loc: &LocConf, draft: &Draft, plan: &Plan) -> Result<Phases, ConfError
                 let why = "it is a zone of connections; write gabion_limit_conn ZONE NUMBER";
                 return Err(ConfError::new("gabion_limit", name, why));
             }
-            let is_deferred = after_access.defers(name) || after_access.defers(domain);
+            let is_deferred =
+                after_access.defers(name) || after_access.defers(domain) || is_late(at);
             phases.get_mut(is_deferred).rules.push(at);
         }
     }
     if let Some(Domain::Of(name)) = &loc.level.domain {
         catalog.check_domain(name)?;
         after_access.check_domain(catalog, name)?;
-        phases.get_mut(after_access.defers(name)).domain = Some(name.as_str().into());
+        let all = catalog.table.request_rules(name.as_bytes());
+        let mut parts = vec![(
+            after_access.defers(name),
+            catalog.table.program(name.as_bytes()).cloned(),
+        )];
+        // The other rules of the domain stay early, so that they still count failed logins.
+        if !loc.late_rules.is_empty() && all.iter().any(|at| is_late(*at)) {
+            let (late, early): (Vec<_>, Vec<_>) = all.iter().partition(|at| is_late(**at));
+            let program = |rules| Some(Arc::new(catalog.table.program_of(rules)));
+            parts = vec![(false, program(&early)), (true, program(&late))];
+        }
+        for (is_deferred, program) in parts {
+            let phase = phases.get_mut(is_deferred);
+            phase.domain = Some(name.as_str().into());
+            phase.program = program;
+        }
     }
     for limit in &loc.limit_req.limits {
         let rule = finder.rule_of_zone(Family::Req, limit)?;
         let bucket = Bucket::new(limit, &draft.stock[Family::Req as usize], rule);
-        let phase = phases.get_mut(after_access.defers(&limit.zone));
+        let phase = phases.get_mut(after_access.defers(&limit.zone) || is_late(rule));
         phase.buckets.extend(bucket);
     }
     // A level's caps are decided together, so deferring one of them defers all.
     let caps = &loc.limit_conn.limits;
-    let phase = phases.get_mut(caps.iter().any(|limit| after_access.defers(&limit.zone)));
+    let phase = phases.get_mut(caps.iter().any(|limit| {
+        after_access.defers(&limit.zone)
+            || finder.rule_of_zone(Family::Conn, limit).is_ok_and(is_late)
+    }));
     for limit in caps {
         let rule = finder.rule_of_zone(Family::Conn, limit)?;
         phase
@@ -335,9 +369,10 @@ fn applied<'l>(limits: &'l Limits, catalog: &'l Catalog) -> impl Iterator<Item =
         .iter()
         .map(|bucket| (bucket.rule, &*bucket.zone));
     let caps = limits.caps.iter().map(|cap| (cap.rule, &*cap.zone));
-    let of_domain = limits.domain.iter().flat_map(|domain| {
-        let rules = catalog.table.request_rules(domain.as_bytes());
-        rules.iter().map(move |at| (*at, &**domain))
+    let domain = limits.domain.iter().zip(&limits.program);
+    let of_domain = domain.flat_map(|(domain, program)| {
+        let rules = program.request_rules().iter();
+        rules.map(move |at| (*at, &**domain))
     });
     rules.chain(buckets).chain(caps).chain(of_domain)
 }
@@ -346,14 +381,14 @@ fn applied<'l>(limits: &'l Limits, catalog: &'l Catalog) -> impl Iterator<Item =
 ///
 /// `inputs` knows what each template depends on, and caches that. It is moved out of the draft
 /// while it is in use.
-fn warn_if_too_early(draft: &mut Draft, limits: &Limits, moment: Moment<'_>) {
+fn warn_if_too_early(draft: &mut Draft, limits: &Limits, moment: Moment) {
     let (Some(mut inputs), Some(plan)) = (draft.inputs.take(), &draft.plan) else {
         return;
     };
     let mut warnings = Vec::new();
     for (at, name) in applied(limits, &plan.catalog) {
         let mut templates = read_at_decision(draft, plan, at).into_iter();
-        let problem = templates.find_map(|template| inputs.problem(template, name, moment));
+        let problem = templates.find_map(|template| inputs.problem(template, moment));
         if let Some(problem) = problem {
             let place = plan.catalog.rules[usize::from(at)].rule.place.as_ref();
             let place = place.map_or(String::new(), |place| format!(" at {place}"));

@@ -183,7 +183,11 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             charged_by,
             previous,
         };
-        self.remember(stage, evaluation)
+        let kept = self.remember(stage, evaluation);
+        if self.ready.undoes_rejections && answer.status != Status::Rejected {
+            self.keep_refundable(&scratch.batch);
+        }
+        kept
     }
 }
 

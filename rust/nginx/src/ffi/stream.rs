@@ -25,10 +25,12 @@ use super::handle::{ConfHook, Getter, Handle, Hook, raw};
 use super::parser::{Conf, Parser, out_of_memory};
 use super::phase::guarded;
 use super::pool::{Pool, ngx_str};
+use super::rejections;
 use super::subject::Subject;
 use super::tables::{self, CODES, Groups, commands, count, names};
 use super::text::{Form, Text};
 use super::{code, cycle, order, outcome, stream_watch, vars};
+use crate::config::catalog::Catalog;
 use crate::config::settings;
 use crate::config::stock::Family;
 use crate::request::answer::Status;
@@ -184,9 +186,15 @@ extern "C" fn postconfiguration(cf: Parser<'_>) -> ngx_int_t {
 /// Registers the variables and the phase handlers.
 fn install(cf: &mut Conf<'_>) -> Option<()> {
     add_variables(cf)?;
-    let plan = cf.draft().plan.as_ref();
+    let draft = &*cf.draft();
     // A reservation holds an estimate of the cost, which is settled when the session ends.
-    if plan.is_some_and(|plan| plan.catalog.reserves()) {
+    let settles =
+        |catalog: &Catalog| catalog.reserves() || rejections::are_possible(draft, catalog);
+    if draft
+        .plan
+        .as_ref()
+        .is_some_and(|plan| settles(&plan.catalog))
+    {
         cf.add_stream_handler(LOG, log_handler)?;
     }
     cf.add_stream_handler(PREACCESS, preaccess_handler)
@@ -287,6 +295,14 @@ impl<'s> Subject<'s> for Session<'s> {
         }
     }
 
+    fn has_error_status(self) -> bool {
+        self.get().status >= 400
+    }
+
+    fn is_rejected_by_nginx(self) -> bool {
+        self.get().limit_conn_status() == rejections::LIMIT_CONN_REJECTED
+    }
+
     fn is_parked(self) -> bool {
         let handler = self.connection().read().get().handler;
         handler.is_some_and(|handler| ptr::fn_addr_eq(handler, STAY_PARKED))
@@ -384,5 +400,6 @@ pub(super) fn finalize(connection: Handle<'_, ngx_connection_t>, status: ngx_uin
 }
 
 extern "C" fn log_handler(s: Session<'_>) -> ngx_int_t {
+    rejections::settle(s);
     outcome::on_close(s)
 }

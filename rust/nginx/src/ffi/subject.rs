@@ -45,6 +45,10 @@ pub(super) trait Subject<'r>: Copy + 'r {
     /// Whether it has ended with an error or a redirect, and only an upstream can have served it.
     /// If no upstream has received it either, it does not pay its reserved cost.
     fn has_failed_early(self) -> bool;
+    /// Whether nginx has ended it with a status of its own, and not with its content.
+    fn has_error_status(self) -> bool;
+    /// Whether nginx's own `limit_req` or `limit_conn` has rejected it.
+    fn is_rejected_by_nginx(self) -> bool;
 
     /// Whether `error_page` has redirected it, and fixed an error as its status. With
     /// `error_page ... =`, the target chooses the status, so it counts as a fallback and not as an

@@ -63,6 +63,7 @@ impl Uninherited {
         }
         if self.domain {
             limits.domain = None;
+            limits.program = None;
         }
         if self.limit_req {
             limits.buckets.clear();

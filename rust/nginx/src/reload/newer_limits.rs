@@ -59,6 +59,8 @@ pub(crate) struct StoredQueue(#[serde(with = "QueueFields")] pub(crate) Queue);
 struct QueueFields {
     size: u32,
     timeout_ns: u64,
+    #[serde(default)]
+    is_implied: bool,
 }
 
 /// The stored form of an [`OwnLimit`].

@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 use gabion_observe::cost::report_invalid_price;
 use gabion_pipeline::bans::Ban;
 use gabion_pipeline::clients::Client;
+use gabion_pipeline::former_keys::Stored;
 use gabion_pipeline::lifecycle::{self, Catalog as _};
 use gabion_pipeline::stats::{Cause, Counter};
 use gabion_pipeline::{Batch, Check, Finding, Location, Rules, Store};
@@ -19,7 +20,7 @@ use gabion_rule::in_flight::Part;
 use gabion_rule::program::Program;
 use gabion_rule::queue::Tenant;
 use gabion_rule::{ClusterTime, Monotonic, cost};
-use gabion_rule::{FlagIdx, KeyHasher, Matching, RuleIdx, RuleTable, Share};
+use gabion_rule::{FlagIdx, Key, KeyHasher, Matching, RuleIdx, RuleTable, Share};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::Slots;
 use gabion_table::{RawMem, Table};
@@ -36,6 +37,7 @@ mod connections;
 mod late;
 mod origin;
 mod redirect;
+mod refund;
 mod run;
 mod sample;
 mod select;
@@ -46,6 +48,7 @@ pub(crate) use connections::Cap;
 pub(crate) use late::Upstreams;
 pub(crate) use origin::{Block, Directive, Origins};
 pub(crate) use redirect::{ChargedBy, Evaluation};
+pub(crate) use refund::{Refundable, is_quota};
 pub(crate) use run::Unfinished;
 pub(crate) use state::{Sent, Stage, State};
 
@@ -268,6 +271,21 @@ impl<R: RequestContext> Rules for Evaluator<'_, R> {
     #[inline(always)]
     fn locate(&self, rule: RuleIdx) -> Location {
         self.catalog.locate(rule)
+    }
+
+    fn keeps_former_key(&self, rule: RuleIdx, former: Key, key: Key) -> bool {
+        let Location { zone, index } = self.locate(rule);
+        let Some(zone) = self.zone(zone) else {
+            return false;
+        };
+        let stored = Stored {
+            rules: &self.catalog.table,
+            rule,
+            generation: self.generation(rule),
+            table: &zone.table,
+            index,
+        };
+        stored.keeps(former, key, || self.zone_time(zone))
     }
 
     fn report_invalid_limit(&self, rule: RuleIdx, error: &gabion_rule::RuleError) {

@@ -87,6 +87,7 @@ impl Leader {
     fn enqueue(&mut self) {
         let place = Place {
             queue: Queue {
+                is_implied: false,
                 size: 9,
                 timeout_ns: 60 * SECOND,
             },

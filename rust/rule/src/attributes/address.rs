@@ -180,9 +180,8 @@ impl AddressText {
     /// Formats the value of a `client_address`: the canonical address (RFC 5952), or `PREFIX/len`
     /// if the prefix is shorter than the address.
     ///
-    /// `ipv6_prefix` is 1 to 128, and `ipv4_prefix` 1 to 32. Both default to the whole address. A
-    /// subscriber has at least a /64, so that default lets one IPv6 client use 2^64 counters.
-    /// `ipv4_prefix` enters a rule's digest only if it is below 32.
+    /// `ipv6_prefix` is 1 to 128, and `ipv4_prefix` 1 to 32. Without them, the value is the whole
+    /// address. `ipv4_prefix` enters a rule's digest only if it is below 32.
     // spec: attr-8
     pub(crate) fn new(address: IpAddr, prefixes: Prefixes) -> Self {
         let mut text = AddressText {

@@ -92,6 +92,8 @@ pub(super) enum Origin {
     },
     /// The part of an input that the pattern's `{}` matches.
     Capture(AttributeRef, Glob),
+    /// An input in lower case, without white space at its ends.
+    Normalize(AttributeRef),
     /// A lookup in fixed pairs of texts, which are written in the policy.
     Lookup(AttributeRef, LookupTable),
     /// A lookup whose entries can be replaced at run time, or whose keys are networks.
@@ -165,11 +167,17 @@ impl BoundAttributes {
                     },
                     prefixes: Prefixes {
                         ipv4: *ipv4_prefix,
-                        ipv6: *ipv6_prefix,
+                        ipv6: ipv6_prefix.unwrap_or(Prefixes::WHOLE.ipv6),
                     },
                 },
                 Derivation::Capture { from, pattern } => {
-                    Origin::Capture(scope.reference(from.as_bytes(), names)?, pattern.clone())
+                    match scope.reference(from.as_bytes(), names)? {
+                        path @ AttributeRef::Path(_) => Origin::Capture(path, pattern.readable()),
+                        from => Origin::Capture(from, pattern.clone()),
+                    }
+                }
+                Derivation::Normalize { from } => {
+                    Origin::Normalize(scope.reference(from.as_bytes(), names)?)
                 }
                 Derivation::Lookup { from, values } => {
                     let from = scope.reference(from.as_bytes(), names)?;
@@ -220,6 +228,35 @@ impl BoundAttributes {
         })
     }
 
+    /// The input and the list of a lookup of networks; `None` for any other attribute.
+    pub(super) fn networks_lookup(&self, at: AttributeRef) -> Option<(AttributeRef, &List)> {
+        let AttributeRef::Derived(index) = at else {
+            return None;
+        };
+        match &self.origins.get(usize::from(index))?.declared {
+            Origin::List(from, list) if list.has_networks => Some((*from, list)),
+            Origin::Networks(from, list) => Some((AttributeRef::Derived(*from), list)),
+            _ => None,
+        }
+    }
+
+    /// Whether a `client_address` trusts the address, or the adapter that has loaded `list` does.
+    pub(super) fn is_proxy(&self, address: IpAddr, list: &List) -> bool {
+        let is_named_in = |networks: &Networks| {
+            // Trusting every address does not say which are proxies.
+            let has_all = networks.contains_text(b"0.0.0.0/0") || networks.contains_text(b"::/0");
+            !has_all && networks.contains(address)
+        };
+        let mut origins = self.origins.iter();
+        list.adapter_proxies.get().is_some_and(is_named_in)
+            || origins.any(|origin| match &origin.declared {
+                Origin::Client { trusted, .. } => {
+                    is_named_in(&trusted.networks) || trusted.is_listed(address)
+                }
+                _ => false,
+            })
+    }
+
     /// Makes requests read these entries in place of the entries of the lookup at `index`.
     ///
     /// An nginx worker that a reload has replaced cannot load the new policy, so the new workers
@@ -231,7 +268,7 @@ impl BoundAttributes {
             Origin::Lookup(from, _) => (*from, false),
             Origin::List(from, list) => (*from, list.has_networks),
             Origin::Networks(from, _) => (AttributeRef::Derived(*from), true),
-            Origin::Client { .. } | Origin::Capture(..) => return,
+            Origin::Client { .. } | Origin::Capture(..) | Origin::Normalize(_) => return,
         };
         // `newer` can be set only once. So it becomes a list, whose entries later calls can
         // replace.

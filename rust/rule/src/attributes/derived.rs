@@ -28,8 +28,9 @@ pub enum Derivation {
         trusted_proxies: Networks,
         /// The prefix length that identifies one IPv4 client, 1 to 32.
         ipv4_prefix: u8,
-        /// The prefix length that identifies one IPv6 client, 1 to 128.
-        ipv6_prefix: u8,
+        /// The prefix length that identifies one IPv6 client, 1 to 128. With `None`, the value is
+        /// the whole address, which a key cuts as [`crate::address_keys`] says.
+        ipv6_prefix: Option<u8>,
     },
     /// The part of a value that `{}` matches.
     Capture {
@@ -37,6 +38,11 @@ pub enum Derivation {
         from: String,
         /// The pattern, with one `{}`.
         pattern: Glob,
+    },
+    /// A value in lower case, without white space at its ends.
+    Normalize {
+        /// Attribute with the value.
+        from: String,
     },
     /// A value mapped through a table.
     Lookup {
@@ -67,7 +73,9 @@ impl Derivation {
             Derivation::ClientAddress {
                 peer, forwarded, ..
             } => (peer, Some(forwarded.as_str())),
-            Derivation::Capture { from, .. } | Derivation::Lookup { from, .. } => (from, None),
+            Derivation::Capture { from, .. }
+            | Derivation::Normalize { from }
+            | Derivation::Lookup { from, .. } => (from, None),
         };
         std::iter::once(first.as_str()).chain(second)
     }

@@ -86,11 +86,8 @@ pub fn rival_client_addresses(table: &RuleTable) -> Option<(&str, &str)> {
 /// An operator gives only some attributes. A list of conditions therefore counts only if all its
 /// clauses test `known`, or attributes that are derived from it.
 ///
-/// The rule is excluded if its `only_if` fails or its `except_if` holds. As for a request,
-/// `only_if` also tests the normal form of a path or host (`Forms::Any`), so that another spelling
-/// cannot escape the rule. `except_if` tests only the value as given, so that `//health` does not
-/// gain the exception for `/health`. A condition that cannot be evaluated (`None`) excludes
-/// nothing.
+/// The rule is excluded if its `only_if` fails or its `except_if` holds. A condition that cannot be
+/// evaluated excludes nothing.
 pub fn excludes(table: &RuleTable, index: RuleIdx, known: &[u8], values: &impl Values) -> bool {
     let (Some(rule), Some(step)) = (table.rule(index), table.step(index)) else {
         return false;
@@ -101,7 +98,7 @@ pub fn excludes(table: &RuleTable, index: RuleIdx, known: &[u8], values: &impl V
         return true;
     }
     depends_only_on(table.scope(rule), &rule.except_if, known)
-        && step.except_if.holds(values, Forms::Given) == Some(true)
+        && step.except_if.holds(values, Forms::Every) == Some(true)
 }
 
 /// Whether there are conditions, and each clause tests `known` or an attribute that derives from

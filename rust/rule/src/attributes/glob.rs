@@ -13,6 +13,7 @@ use super::notation::{Notation, Subject, placeholder};
 use crate::duration::shorten;
 use crate::error::RuleError;
 use crate::limits::MAX_VALUE_BYTES;
+use crate::normal_form;
 
 /// A glob pattern of at most 65,536 bytes, which is matched bytewise against a whole value.
 ///
@@ -44,6 +45,26 @@ enum Piece {
     Whole(Box<Notation>),
 }
 
+/// How closely a value must match.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fit {
+    Exact,
+    /// In any letter case, and with or without a final slash, as many routers match a path.
+    Loose,
+}
+
+#[inline(always)]
+pub(crate) fn starts_in_any_case(path: &[u8], text: &[u8]) -> bool {
+    let start = path.get(..text.len());
+    start.is_some_and(|start| start.eq_ignore_ascii_case(text))
+}
+
+/// Whether `text` is `path` with a further slash, in any letter case.
+#[inline(always)]
+pub(crate) fn lacks_final_slash(path: &[u8], text: &[u8]) -> bool {
+    matches!(text, [start @ .., b'/'] if path.eq_ignore_ascii_case(start))
+}
+
 /// The most recent wildcard of a match in progress.
 #[derive(Clone, Copy)]
 struct Wildcard {
@@ -71,6 +92,18 @@ impl Glob {
     /// The pattern is longer than 65,536 bytes.
     pub fn parse(setting: &'static str, text: &[u8]) -> Result<Glob, RuleError> {
         Self::read(setting, text, false, Subject::Other)
+    }
+
+    /// The pattern that matches only `text`.
+    pub(crate) fn literal(text: &[u8]) -> Glob {
+        let pieces = [Piece::Text(text.into())].into();
+        Glob { pieces }
+    }
+
+    /// The pattern that matches whatever starts with `text`.
+    pub(crate) fn prefix(text: &[u8]) -> Glob {
+        let pieces = [Piece::Text(text.into()), Piece::Rest].into();
+        Glob { pieces }
     }
 
     /// As [`Glob::parse`], with the notations that are usual for `subject`, which is the kind of
@@ -178,7 +211,23 @@ impl Glob {
         match &*self.pieces {
             [Piece::Text(prefix), Piece::Rest] => value.starts_with(prefix),
             [Piece::Text(text)] => *value == **text,
-            _ => self.find(value).is_some(),
+            _ => self.find(value, Fit::Exact).is_some(),
+        }
+    }
+
+    /// As [`Glob::matches`] for a path, in any letter case, and with or without a final slash.
+    pub(crate) fn matches_loosely(&self, path: &[u8]) -> bool {
+        self.find(path, Fit::Loose).is_some()
+    }
+
+    /// The same pattern for a path that is [readable](normal_form::readable).
+    pub(crate) fn readable(&self) -> Glob {
+        let pieces = self.pieces.iter().map(|piece| match piece {
+            Piece::Text(text) => Piece::Text(normal_form::readable(text)[..].into()),
+            other => other.clone(),
+        });
+        Glob {
+            pieces: pieces.collect(),
         }
     }
 
@@ -202,9 +251,12 @@ impl Glob {
 
     /// The non-empty text that `{}` matched, or `None` if the value does not match.
     pub(crate) fn capture<'v>(&self, value: &'v [u8]) -> Option<&'v [u8]> {
-        value
-            .get(self.find(value)?)
-            .filter(|found| !found.is_empty())
+        value.get(self.find(value, Fit::Exact)?)
+    }
+
+    /// As [`Glob::capture`], for a path that [matches loosely](Glob::matches_loosely).
+    pub(crate) fn capture_loosely<'v>(&self, path: &'v [u8]) -> Option<&'v [u8]> {
+        path.get(self.find(path, Fit::Loose)?)
     }
 
     /// Matches a value and returns the capture's byte range, which is empty if there is no capture.
@@ -213,7 +265,7 @@ impl Glob {
     /// earlier one cannot help: that would move the text between them, which is possible only if it
     /// has no `/`, and then the later wildcard can absorb the difference.
     #[inline(never)]
-    fn find(&self, value: &[u8]) -> Option<Range<usize>> {
+    fn find(&self, value: &[u8], fit: Fit) -> Option<Range<usize>> {
         let mut captured = 0..0;
         if value.is_empty() {
             return self.pieces.is_empty().then_some(captured);
@@ -224,9 +276,16 @@ impl Glob {
         let mut at = 0;
         loop {
             let fits = match self.pieces.get(piece) {
-                None => at == value.len(),
+                None => at == value.len() || (fit == Fit::Loose && value[at..] == *b"/"),
                 Some(Piece::Rest) => return Some(captured),
-                Some(Piece::Text(text)) => value[at..].starts_with(text),
+                Some(Piece::Text(text)) if fit == Fit::Exact => value[at..].starts_with(text),
+                Some(Piece::Text(text)) => {
+                    let is_last = matches!(self.pieces[piece + 1..], [] | [Piece::Rest]);
+                    if is_last && lacks_final_slash(&value[at..], text) {
+                        return Some(captured);
+                    }
+                    starts_in_any_case(&value[at..], text)
+                }
                 Some(Piece::Run) => {
                     latest = Some(Wildcard::empty(piece, at));
                     true

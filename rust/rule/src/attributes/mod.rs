@@ -21,7 +21,9 @@ pub(crate) mod glob;
 pub(crate) mod join;
 pub(crate) mod list;
 pub(crate) mod networks;
+mod normalize;
 pub(crate) mod notation;
+mod path;
 mod presets;
 mod resolve;
 pub(crate) mod scope;
@@ -32,7 +34,7 @@ pub use derived::{Attribute, Attributes, Derivation, LookupTable};
 pub use glob::Glob;
 pub use networks::Networks;
 pub use resolve::{Resolver, Source};
-pub use value::{AttributeRef, Found};
+pub use value::{AttributeRef, Found, SentPath};
 
 #[cfg(test)]
 mod tests;

@@ -137,12 +137,6 @@ impl Networks {
         }
     }
 
-    /// The first address of each range of the set.
-    pub(crate) fn range_starts(&self) -> impl Iterator<Item = IpAddr> + '_ {
-        let ipv4 = self.v4.0.iter().map(|&(first, _)| IpAddr::V4(first.into()));
-        ipv4.chain(self.v6.0.iter().map(|&(first, _)| IpAddr::V6(first.into())))
-    }
-
     #[inline(never)]
     fn contains_range(&self, first: IpAddr, last: IpAddr) -> bool {
         match (first, last) {

@@ -1,11 +1,10 @@
-//! Computes the attributes of one request, each on first use and without allocating. The normal
-//! forms of the path and the host are cached too. This code is on the request path, so rare cases
+//! Computes the attributes of one request, each on first use and without allocating. This
+//! code is on the request path, so rare cases
 //! are kept out of line.
 
 use std::cell::{Cell, OnceCell};
 use std::hint::cold_path;
 use std::net::{IpAddr, Ipv4Addr};
-use std::ops::Range;
 
 use arrayvec::ArrayVec;
 
@@ -15,11 +14,12 @@ use super::client::{Hop, client};
 use super::derived::LookupTable;
 use super::glob::Glob;
 use super::list::{List, Listed};
+use super::normalize::{OwnText, lowered_and_trimmed};
+use super::path::PathCache;
 use super::scope::Scope;
-use super::value::{AttributeRef, Found, Values};
+use super::value::{AttributeRef, Found, SentPath, Values};
 use crate::limits::MAX_DERIVED_ATTRIBUTES;
-use crate::network::Prefixes;
-use crate::normal_form::{Kind, Normal};
+use crate::network::{Prefixes, address_in};
 
 /// An adapter's raw attributes for a request whose data lives for `'r`.
 pub trait Source<'r> {
@@ -43,8 +43,8 @@ pub trait Source<'r> {
         None
     }
 
-    /// The attribute as the client sent it, if the adapter may have rewritten it, as nginx decodes
-    /// and rewrites `$uri`. The normal form is computed from this text.
+    /// The path as the client sent it, if the adapter has normalized the attribute itself, and may
+    /// have rewritten it, as nginx does with `$uri`.
     fn as_sent(&self, _index: u16) -> Option<&'r [u8]> {
         None
     }
@@ -72,9 +72,9 @@ enum Derived<'r> {
     Address(AddressText),
     /// A value in a lookup's list, which keeps that version of the list alive.
     Listed(Listed),
-    /// A part of another attribute's value, by position. That value is held by another cell of the
-    /// resolver, so it cannot be borrowed for `'r`.
-    Part(AttributeRef, Range<usize>),
+    /// A text that was made for this request, or copied from another cell of the resolver, which
+    /// cannot be borrowed for `'r`.
+    Own(OwnText),
 }
 
 impl Derived<'_> {
@@ -98,41 +98,7 @@ pub struct Resolver<'r, S> {
     derived: ArrayVec<OnceCell<Derived<'r>>, MAX_DERIVED_ATTRIBUTES>,
     /// See [`Resolver::untrusted_peer`].
     untrusted_peer: Cell<Option<IpAddr>>,
-    normal_forms: NormalForms<'r>,
-}
-
-/// The normal forms of the path and the host, by [`Kind`], once they are known.
-#[derive(Debug, Default)]
-struct NormalForms<'r> {
-    /// Set if the value is in that form already.
-    is_value: [Cell<bool>; 2],
-    /// The normal forms that differ from their values. Most requests have none, and then touch only
-    /// the outer cell.
-    others: OnceCell<[OnceCell<Normal<'r>>; 2]>,
-}
-
-impl<'r> NormalForms<'r> {
-    /// The cached normal form, if it is known and differs from the value.
-    #[inline(always)]
-    fn other(&self, kind: Kind) -> Option<&[u8]> {
-        Some(self.others.get()?[kind as usize].get()?)
-    }
-
-    /// Computes and caches the normal form of `sent`, and returns it unless it equals `value`. It
-    /// is out of line, since a [`Normal`] is large.
-    #[cold]
-    #[inline(never)]
-    fn compute(&self, kind: Kind, sent: &'r [u8], value: &[u8]) -> Option<&[u8]> {
-        if self.other(kind).is_none() {
-            let normal = kind.normalize(sent);
-            if *normal == *value {
-                self.is_value[kind as usize].set(true);
-            } else {
-                let _ = self.others.get_or_init(Default::default)[kind as usize].set(normal);
-            }
-        }
-        self.other(kind)
-    }
+    path: PathCache<'r>,
 }
 
 impl<'r, S: Source<'r>> Resolver<'r, S> {
@@ -160,7 +126,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
             source,
             derived: ArrayVec::new(),
             untrusted_peer: Cell::new(None),
-            normal_forms: NormalForms::default(),
+            path: PathCache::default(),
         }
     }
 
@@ -177,7 +143,18 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
     pub fn value(&self, attribute: AttributeRef) -> Found<'_> {
         match attribute {
             AttributeRef::Source(source_index) => self.raw(source_index),
+            AttributeRef::Path(source_index) => self.normal_path(source_index),
             AttributeRef::Derived(index) => self.derived_value(index),
+        }
+    }
+
+    #[inline(never)]
+    fn normal_path(&self, source_index: u16) -> Found<'_> {
+        match self.raw(source_index) {
+            Found::Value(sent) if self.source.as_sent(source_index).is_none() => {
+                Found::of(self.path.normal(sent))
+            }
+            found => found,
         }
     }
 
@@ -188,7 +165,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
             Some(Derived::Hop(hop)) => Found::Value(hop.text),
             Some(Derived::Address(text)) => Found::of(text.bytes()),
             Some(Derived::Listed(listed)) => Found::of(listed.bytes()),
-            Some(Derived::Part(whole, range)) => self.part(*whole, range.clone()),
+            Some(Derived::Own(text)) => Found::of(text),
             None => Found::Failed,
         }
     }
@@ -256,12 +233,6 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         }
     }
 
-    #[cold]
-    fn part(&self, whole: AttributeRef, range: Range<usize>) -> Found<'_> {
-        let part = self.value(whole).value().and_then(|value| value.get(range));
-        part.map_or(Found::Absent, Found::of)
-    }
-
     #[inline(never)]
     fn raw(&self, source_index: u16) -> Found<'r> {
         self.source.found(source_index)
@@ -300,6 +271,7 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
                 prefixes,
             } => self.derive_client([*peer, *forwarded], trusted, *prefixes),
             Origin::Capture(from, pattern) => self.capture(*from, pattern),
+            Origin::Normalize(from) => self.normalized(*from),
             Origin::Lookup(from, values) => self.looked_up(*from, values),
             Origin::List(from, list) => self.listed(*from, list),
             Origin::Networks(from, list) => self.listed_address(*from, list),
@@ -389,21 +361,26 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         }
     }
 
+    #[inline(never)]
+    fn normalized(&self, from: AttributeRef) -> Derived<'r> {
+        match self.value(from) {
+            Found::Value(value) => Derived::Own(lowered_and_trimmed(value)),
+            Found::Absent => Derived::Bytes(Found::Absent),
+            Found::Failed => Derived::Bytes(Found::Failed),
+        }
+    }
+
     /// The part of an attribute that the pattern's `{}` matches. It is absent if there is no match.
     #[inline(never)]
     fn capture(&self, from: AttributeRef, pattern: &Glob) -> Derived<'r> {
         let found = match from {
             AttributeRef::Source(source_index) => self.raw(source_index),
+            AttributeRef::Path(source_index) => return self.capture_in_path(source_index, pattern),
             AttributeRef::Derived(index) => match self.derived(index) {
                 Some(Derived::Bytes(found)) => *found,
-                // The value does not live for `'r`, so the part is found by its position.
                 Some(_) => {
                     let whole = self.value(from).value().unwrap_or_default();
-                    let Some(part) = pattern.capture(whole).filter(|part| !part.is_empty()) else {
-                        return Derived::Bytes(Found::Absent);
-                    };
-                    let start = part.as_ptr().addr() - whole.as_ptr().addr();
-                    return Derived::Part(from, start..start + part.len());
+                    return Derived::Own(pattern.capture(whole).unwrap_or_default().into());
                 }
                 None => Found::Failed,
             },
@@ -412,6 +389,27 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
             Found::Value(value) => pattern.capture(value).map_or(Found::Absent, Found::of),
             other => other,
         })
+    }
+
+    /// As `capture`, where the pattern matches as loosely as `only_if`. spec: pol-23
+    fn capture_in_path(&self, source_index: u16, pattern: &Glob) -> Derived<'r> {
+        let value = match self.raw(source_index) {
+            Found::Value(value) => value,
+            missing => return Derived::Bytes(missing),
+        };
+        let usual = match self.source.as_sent(source_index) {
+            Some(_) => Some(value),
+            None => self.path.usual(value),
+        };
+        if let Some(path) = usual {
+            let part = pattern.capture_loosely(path);
+            return Derived::Bytes(part.map_or(Found::Absent, Found::of));
+        }
+        cold_path();
+        let readings = self.path.readings().into_iter();
+        let mut texts = readings.flat_map(|readings| readings.for_captures());
+        let part = texts.find_map(|path| pattern.capture_loosely(path));
+        Derived::Own(part.unwrap_or_default().into())
     }
 
     /// Finds the client behind a peer and a forwarded header, whose values `read` gives.
@@ -462,28 +460,39 @@ impl<'r, S: Source<'r>> Values for Resolver<'r, S> {
         Resolver::value(self, at)
     }
 
-    /// The normal form of the attribute `name`, if it differs from the value. Only a raw path or
-    /// host has one.
-    #[inline(always)]
-    fn normal_form(&self, name: &[u8], at: AttributeRef) -> Option<&[u8]> {
-        let kind = Kind::of(name)?;
-        let AttributeRef::Source(source_index) = at else {
-            return None;
+    #[inline(never)]
+    fn sent_path(&self, at: AttributeRef) -> SentPath<'_> {
+        // A derived attribute that is called `path` is taken as it is.
+        let AttributeRef::Path(source_index) = at else {
+            return SentPath::AsValue;
         };
-        let is_value = &self.normal_forms.is_value[kind as usize];
-        if is_value.get() {
-            return None;
+        match self.source.as_sent(source_index) {
+            Some(sent) => {
+                let value = self.raw(source_index).value().unwrap_or_default();
+                self.path.sent(sent, value)
+            }
+            None => {
+                let readings = self.path.readings();
+                readings.map_or(SentPath::AsValue, SentPath::Unusual)
+            }
         }
-        let value = self.raw(source_index).value()?;
-        let sent = self.source.as_sent(source_index).unwrap_or(value);
-        // `normal_part` gives the normal form cheaply if that is a part of the sent text. Most
-        // values are those very bytes, so comparing the pointers saves comparing the contents.
-        let part = kind.normal_part(sent);
-        if part.is_some_and(|part| std::ptr::eq(part, value) || part == value) {
-            is_value.set(true);
-            return None;
+    }
+
+    fn whole_address(&self, at: AttributeRef) -> Option<IpAddr> {
+        match at {
+            AttributeRef::Derived(index) => self.derived(index)?.address(),
+            AttributeRef::Source(_) | AttributeRef::Path(_) => None,
         }
-        self.normal_forms.compute(kind, sent, value)
+    }
+
+    #[cold]
+    fn looks_up_proxy(&self, at: AttributeRef) -> bool {
+        let Some((from, list)) = self.bound.networks_lookup(at) else {
+            return false;
+        };
+        let address = self.whole_address(from);
+        let address = address.or_else(|| address_in(self.value(from).value()?));
+        address.is_some_and(|address| self.bound.is_proxy(address, list))
     }
 }
 

@@ -133,7 +133,7 @@ impl<'a> Scope<'a> {
     ) -> Result<AttributeRef, RuleError> {
         match self.position(name).and_then(|at| u8::try_from(at).ok()) {
             Some(index) => Ok(AttributeRef::Derived(index)),
-            None => Ok(AttributeRef::Source(names.index_of(name)?)),
+            None => Ok(AttributeRef::raw(name, names.index_of(name)?)),
         }
     }
 

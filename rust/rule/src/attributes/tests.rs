@@ -23,7 +23,7 @@ fn client_ip(name: &str, trusted: &[&str], ipv6_prefix: u8) -> Attribute {
             forwarded: "forwarded".to_owned(),
             trusted_proxies: Networks::parse("trusted_proxies", trusted).unwrap(),
             ipv4_prefix: 32,
-            ipv6_prefix,
+            ipv6_prefix: Some(ipv6_prefix),
         },
     )
 }

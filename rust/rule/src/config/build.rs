@@ -7,7 +7,7 @@
 
 use super::limit::Limit;
 use super::parse::SECOND_NS;
-use super::{ModeWord, PaceWord, RuleConfig, combinations};
+use super::{DOMAIN_DEFAULT, ModeWord, PaceWord, RuleConfig, combinations};
 use crate::duration::shorten;
 use crate::error::{Notice, NoticeKind, RuleError};
 use crate::limits::{MAX_NAME_BYTES, MAX_REPLACED};
@@ -27,17 +27,21 @@ impl RuleConfig {
     /// # Errors
     /// The errors of the rule, of which there is at least one.
     pub fn build(&self, flags: &[FlagSpec]) -> Result<(Rule, Vec<Notice>), Vec<RuleError>> {
+        let config = self.in_long_form().map_err(|error| vec![error])?;
         let mut validator = Validator {
-            config: self,
+            config: &config,
             flags,
             errors: Vec::new(),
             notices: Vec::new(),
         };
-        let rule = match validator.rule() {
+        let mut rule = match validator.rule() {
             Some(rule) if validator.errors.is_empty() => rule,
             _ => return Err(validator.errors),
         };
         combinations::check(&rule).map_err(|error| vec![error])?;
+        if self.pace.is_none() {
+            rule.imply_pace(self.queue.is_none());
+        }
         let mut notices = validator.notices;
         // Warns about patterns that are valid, but probably do not match what was meant.
         notices.extend(crate::lookalikes::of_rule(&rule));
@@ -61,10 +65,10 @@ impl Validator<'_> {
     /// The rule, which is valid only if no error was recorded.
     fn rule(&mut self) -> Option<Rule> {
         let config = self.config;
-        let name = self.name("name", Some(&config.name));
-        let domain = self.name("domain", config.domain.as_deref());
+        let name = self.name("name", &config.name);
+        let domain = self.name("domain", config.domain.as_deref().unwrap_or(DOMAIN_DEFAULT));
         let limiter = match &config.limiter {
-            Some(limiter) => self.name("limiter", Some(limiter)),
+            Some(limiter) => self.name("limiter", limiter),
             None => name.clone(),
         };
         let descriptors = self.descriptors();
@@ -85,6 +89,8 @@ impl Validator<'_> {
             limiter: limiter?,
             descriptors,
             matching: config.matching.unwrap_or_default(),
+            is_match_implied: config.matching.is_none(),
+            address_forms: Vec::new(),
             replaces: config.replaces.clone(),
             rate: limit.rate,
             algorithm: limit.algorithm,
@@ -92,6 +98,7 @@ impl Validator<'_> {
             quota: config.mode == Some(ModeWord::Quota),
             metric_values: config.metric_values.clone(),
             pace,
+            is_pace_implied: config.pace.is_none(),
             cardinality: config.cardinality,
             error_budget: config.error_budget.map(|budget| budget.0),
             switch,
@@ -141,12 +148,12 @@ impl Validator<'_> {
     }
 
     /// Checks that a name is not empty, not too long, and free of control characters.
-    fn name(&mut self, setting: &'static str, text: Option<&str>) -> Option<String> {
+    fn name(&mut self, setting: &'static str, text: &str) -> Option<String> {
         let hint = "a name of letters, digits, - and _";
-        let Some(text) = text.filter(|text| !text.is_empty()) else {
+        if text.is_empty() {
             self.errors.push(RuleError::Missing { setting, hint });
             return None;
-        };
+        }
         let why = if text.len() > MAX_NAME_BYTES {
             format!("it is longer than {MAX_NAME_BYTES} bytes")
         } else if text.chars().any(char::is_control) {
@@ -197,12 +204,12 @@ impl Validator<'_> {
 
     /// Combines `pace` with `members`.
     ///
-    /// The default is `fast`. Only `strict` divides the limit into a fixed number of shares, so it
+    /// Without `pace` this gives `fast`, which `Rule::imply_pace` may then change. Only `strict` divides the limit into a fixed number of shares, so it
     /// requires `members` (1 to 65,535), and the other paces reject that option.
     // defines: rule-33
     fn pace(&mut self, limit: Option<&Limit>) -> Pace {
         let config = self.config;
-        let error = match (config.pace.unwrap_or_default(), config.members) {
+        let error = match (config.pace.unwrap_or(PaceWord::Fast), config.members) {
             (PaceWord::Fast, None) => return Pace::Fast,
             (PaceWord::Exact, None) => return Pace::Exact,
             (PaceWord::Strict, Some(members)) => {

@@ -1,13 +1,12 @@
 //! Rejects the options of a rule that cannot be combined with each other.
 
 use crate::error::RuleError;
-use crate::overdraft::Overdraft;
 use crate::rule::{Matching, Rule};
 use crate::{notify, price, queue};
 
 /// Returns the first conflict between the options of `rule`.
 pub(super) fn check(rule: &Rule) -> Result<(), RuleError> {
-    if rule.overdraft != Overdraft::Off && rule.pace.is_strict() {
+    if rule.overdraft.is_stated() && rule.pace.is_strict() {
         return Err(RuleError::Conflict {
             first: "pace",
             second: "overdraft",
@@ -69,7 +68,7 @@ fn check_holds(rule: &Rule) -> Result<(), RuleError> {
             "charge",
             "a reservation is always charged late; remove the flag",
         )
-    } else if rule.overdraft != Overdraft::Off {
+    } else if rule.overdraft.is_stated() {
         ("overdraft", late)
     } else if is_slot && rule.reserve {
         ("reserve", "a reservation needs a rate; remove one")

@@ -2,12 +2,46 @@
 //!
 //! A value that looks like a wildcard but is matched literally only gets a notice.
 
-use super::DescriptorConfig;
+use std::borrow::Cow;
+
 use super::build::Validator;
+use super::{DescriptorConfig, RuleConfig};
 use crate::duration::shorten;
 use crate::error::{NoticeKind, RuleError};
 use crate::limits::{MAX_DESCRIPTOR_ENTRIES, MAX_KNOWN, MAX_NAME_BYTES, MAX_VALUE_BYTES};
 use crate::rule::{DescriptorPattern, Fallback, Matching, ValuePattern};
+
+impl RuleConfig {
+    /// The same rule with `descriptors` and `match: request` in place of `by`.
+    pub(super) fn in_long_form(&self) -> Result<Cow<'_, RuleConfig>, RuleError> {
+        if self.by.is_empty() {
+            return Ok(Cow::Borrowed(self));
+        }
+        if !self.descriptors.is_empty() {
+            let why = "by is short for descriptors; keep one of the two";
+            return Err(RuleError::invalid("by", why));
+        }
+        if matches!(self.matching, Some(Matching::All | Matching::Path)) {
+            let why = "by means match: request; remove match, or write descriptors instead of by";
+            return Err(RuleError::invalid("match", why));
+        }
+        for name in &self.by {
+            if name.is_empty() || name.contains([',', '$']) || name.contains(char::is_whitespace) {
+                return Err(RuleError::Malformed {
+                    setting: "by",
+                    text: shorten(name),
+                    why: "it is not the name of one attribute".to_owned(),
+                    hint: "by: user, or a list such as by: [user, path]",
+                });
+            }
+        }
+        Ok(Cow::Owned(RuleConfig {
+            descriptors: self.by.iter().map(DescriptorConfig::new).collect(),
+            matching: Some(Matching::Request),
+            ..self.clone()
+        }))
+    }
+}
 
 impl Validator<'_> {
     // spec: rule-8, rule-9
@@ -16,7 +50,7 @@ impl Validator<'_> {
         let matching = config.matching.unwrap_or_default();
         let setting = "descriptors";
         if config.descriptors.is_empty() && matching != Matching::Request {
-            let hint = "at least one key to count by";
+            let hint = "at least one key to count by, as in by: user";
             self.errors.push(RuleError::Missing { setting, hint });
         }
         if config.descriptors.len() > MAX_DESCRIPTOR_ENTRIES {

@@ -114,7 +114,11 @@ impl RuleConfig {
             }
         };
         let timeout_ns = timeout.map_or(TIMEOUT_DEFAULT_NS, |timeout| timeout.0);
-        Ok((size > 0).then_some(Queue { size, timeout_ns }))
+        Ok((size > 0).then_some(Queue {
+            size,
+            timeout_ns,
+            is_implied: false,
+        }))
     }
 
     fn check_queue_spellings(&self, mapping: &QueueMapping) -> Result<(), RuleError> {

@@ -303,7 +303,7 @@ impl Serialize for Overdraft {
         match self {
             Overdraft::Off => to.serialize_bool(false),
             Overdraft::On => to.serialize_bool(true),
-            Overdraft::Reference => to.serialize_str(self.word()),
+            Overdraft::Auto | Overdraft::Reference => to.serialize_str(self.word()),
         }
     }
 }

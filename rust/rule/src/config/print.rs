@@ -15,7 +15,7 @@ use crate::policy::export::one_line_values;
 use crate::policy::keys_of;
 use crate::policy::values::Entries;
 use crate::rate::Rate;
-use crate::rule::{DescriptorPattern, Matching, Mode, Rule, Sliding, ValuePattern};
+use crate::rule::{DescriptorPattern, Mode, Rule, Sliding, ValuePattern};
 use crate::tier::{ChargeAfter, Tiers};
 
 /// The most characters of a value that a log line shows.
@@ -27,7 +27,9 @@ impl RuleConfig {
     pub fn of(rule: &Rule) -> RuleConfig {
         let mut config = RuleConfig::complete(rule);
         omit(&mut config.limiter, rule.name.clone());
-        omit(&mut config.matching, Matching::All);
+        if rule.is_match_implied {
+            config.matching = None;
+        }
         // A disabled rule keeps any other rate, because the rate sets its window, and so identifies
         // its counters.
         if !rule.mode.counts() {
@@ -40,9 +42,15 @@ impl RuleConfig {
         omit(&mut config.sliding, Sliding::Live);
         omit(&mut config.reserve, false);
         omit(&mut config.mode, ModeWord::Enforce);
-        omit(&mut config.pace, PaceWord::Fast);
+        if rule.is_pace_implied {
+            config.pace = None;
+        }
+        // `queue: 0` declines the queue that the pace would imply.
+        if rule.queue.is_none() && rule.may_imply_queue() {
+            config.queue = Some(QueueConfig::Size(0));
+        }
         omit(&mut config.last, false);
-        omit(&mut config.overdraft, Overdraft::Off);
+        omit(&mut config.overdraft, Overdraft::Auto);
         config
     }
 
@@ -60,8 +68,12 @@ impl RuleConfig {
             domain: Some(rule.domain.clone()),
             limiter: Some(rule.limiter.clone()),
             matching: Some(rule.matching),
-            queue: rule.queue.map(|queue| QueueConfig::Size(queue.size)),
-            queue_timeout: rule.queue.map(|queue| DurationText(queue.timeout_ns)),
+            queue: rule
+                .stated_queue()
+                .map(|queue| QueueConfig::Size(queue.size)),
+            queue_timeout: rule
+                .stated_queue()
+                .map(|queue| DurationText(queue.timeout_ns)),
             queue_fair_by: rule.queue_fair_by.clone(),
             reserve: Some(rule.reserve),
             estimate: rule.estimate.clone(),

@@ -65,14 +65,14 @@ const SYNONYMS: &[Synonyms] = &[
     synonyms(RULE, "enabled disabled", "mode", "mode: disabled to switch a rule off"),
     synonyms(RULE, "unlimited", "mode", "mode: unlimited"),
     synonyms(RULE, "deny block", "mode", "mode: deny"),
-    synonyms(RULE, "key keys by key_by entries", "descriptors", "descriptors: [{key: user}]"),
+    synonyms(RULE, "key keys key_by entries", "by", "by: user"),
     synonyms(RULE, "algorithm type token_bucket capacity", "burst",
         "burst: 20 for a token bucket, or bucket: 1s for a sliding window"),
     synonyms(RULE, "ban_time ban_for ban_duration bantime block_duration", "ban", "ban: 10m"),
     synonyms(RULE, "path paths route method methods when if condition conditions", "only_if",
-        "only_if: [{path: \"/api/*\"}], with match: request"),
+        "only_if: [{path: \"/api/*\"}]"),
     synonyms(RULE, "except exclude skip unless allow allowlist whitelist", "except_if",
-        "except_if: [{client_ip: 10.0.0.0/8}], with match: request"),
+        "except_if: [{client_ip: 10.0.0.0/8}]"),
     synonyms(RULE, "connections max_connections concurrent max_concurrent in_flight",
         "concurrency", "concurrency: 10"),
     synonyms(RULE, "weight hits", "cost", "cost: 5"),
@@ -85,8 +85,7 @@ const SYNONYMS: &[Synonyms] = &[
     synonyms(RULE, "namespace zone", "domain", "domain: api"),
     synonyms(DESCRIPTOR, "name field header attribute", "key", "{key: user}"),
     synonyms(TOP, "rules rule rate_limits ratelimits policies", "limits",
-        "the rules under limits, as in limits: [{name: a, domain: api, rate: 100r/m, descriptors: \
-         [{key: user}]}]"),
+        "the rules under limits, as in limits: [{name: api, by: user, rate: 100r/m}]"),
     synonyms(TOP, PEERS, "discovery", STATIC_PEERS),
     synonyms(TOP, "cluster redis redis_url", "gossip",
         "gossip: {bind: 0.0.0.0:7946} and discovery: {static: [10.0.0.2:7946]} to share the counts \
@@ -116,7 +115,7 @@ const SYNONYMS: &[Synonyms] = &[
 const USUAL: [(&str, &str); 5] = [
     (TOP, "limits rules_file attributes flags json_bind envoy_bind admin_bind response_headers \
            gossip discovery storage"),
-    (RULE, "name domain descriptors rate burst match mode"),
+    (RULE, "name by rate burst domain mode"),
     ("gossip", "bind cluster_id auth_key_file key_secret_file"),
     ("discovery", "static dns file kubernetes self_addr"),
     ("storage", "table_bytes state_file state_interval"),
@@ -125,11 +124,12 @@ const USUAL: [(&str, &str); 5] = [
 /// A correct example of each value that is often written in another shape.
 #[rustfmt::skip]
 const FORMS: &[(&str, &str)] = &[
-    ("limits", "limits: [{name: a, domain: api, rate: 100r/m, descriptors: [{key: user}]}]"),
-    (RULE, "{name: a, domain: api, rate: 100r/m, descriptors: [{key: user}]}"),
+    ("limits", "limits: [{name: api, by: user, rate: 100r/m}]"),
+    (RULE, "{name: api, by: user, rate: 100r/m}"),
     ("limits[].descriptors", "descriptors: [{key: user}]"),
     (DESCRIPTOR, "descriptors: [{key: user}]"),
     ("limits[].descriptors[].key", "descriptors: [{key: user}, {key: route}]"),
+    ("limits[].by", "by: user"),
     ("limits[].rate", "rate: 100r/m"),
     ("limits[].only_if", "only_if: [{path: \"/api/*\"}]"),
     ("limits[].except_if", "except_if: [{client_ip: 10.0.0.0/8}]"),
@@ -327,7 +327,7 @@ mod tests {
             ("exact: true", "write pace: exact"),
             ("limit: 100", "write rate: 100r/m"),
             ("Dry-Run: true", "write mode: dry_run"),
-            ("key: user", "write descriptors: [{key: user}]"),
+            ("key: user", "write by: user"),
             ("description: x", "write a YAML comment"),
             ("Rate: 1r/s", "did you mean rate?"),
             ("limitr: a", "did you mean limiter?"),
@@ -354,7 +354,7 @@ mod tests {
             );
         }
         let error = errors("limits: {a: {rate: 1r/s}}");
-        assert!(error.contains("; write limits: [{name: a,"), "{error}");
+        assert!(error.contains("; write limits: [{name: api,"), "{error}");
     }
 
     #[test]

@@ -10,9 +10,9 @@ use crate::attributes::{Attribute, Attributes, Derivation};
 use crate::config::patterns::TrustedProxies;
 use crate::network::Prefixes;
 
-const KINDS: &str = "client_address, capture, lookup";
+const KINDS: &str = "client_address, capture, lookup, normalize";
 
-/// One derived attribute, which must have exactly one of the three keys.
+/// One derived attribute, which must have exactly one of the keys.
 #[derive(Debug, Default, Deserialize, Serialize)]
 pub(super) struct AttributeConfig {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -21,6 +21,14 @@ pub(super) struct AttributeConfig {
     capture: Option<CaptureConfig>,
     #[serde(skip_serializing_if = "Option::is_none")]
     lookup: Option<LookupConfig>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    normalize: Option<NormalizeConfig>,
+}
+
+/// See [`Derivation::Normalize`].
+#[derive(Debug, Deserialize, Serialize)]
+struct NormalizeConfig {
+    from: String,
 }
 
 /// See [`Derivation::ClientAddress`].
@@ -86,13 +94,21 @@ pub(super) fn build(configs: Entries<AttributeConfig>, section: &Cursor<'_, '_>)
 
 impl AttributeConfig {
     fn build(self, at: &Cursor<'_, '_>) -> Option<Derivation> {
-        match (self.client_address, self.capture, self.lookup) {
-            (Some(client), None, None) => Some(client.build()),
-            (None, Some(capture), None) => at
+        match (
+            self.client_address,
+            self.capture,
+            self.lookup,
+            self.normalize,
+        ) {
+            (Some(client), None, None, None) => Some(client.build()),
+            (None, Some(capture), None, None) => at
                 .follow("capture.pattern")
                 .keep(Derivation::capture(&capture.from, &capture.pattern)),
-            (None, None, Some(lookup)) => lookup.build(&at.key("lookup")),
-            (None, None, None) => {
+            (None, None, Some(lookup), None) => lookup.build(&at.key("lookup")),
+            (None, None, None, Some(NormalizeConfig { from })) => {
+                Some(Derivation::Normalize { from })
+            }
+            (None, None, None, None) => {
                 at.report(format!(
                     "its source is missing: write one of {KINDS}, with its keys"
                 ));
@@ -120,7 +136,7 @@ impl AttributeConfig {
                     forwarded: forwarded.clone(),
                     trusted_proxies: TrustedProxies(trusted_proxies.clone()),
                     ipv4_prefix: unless_whole(*ipv4_prefix),
-                    ipv6_prefix: unless_whole(*ipv6_prefix),
+                    ipv6_prefix: ipv6_prefix.map(|bits| Number(bits.into())),
                 });
             }
             Derivation::Capture { from, pattern } => {
@@ -128,6 +144,9 @@ impl AttributeConfig {
                     from: from.clone(),
                     pattern: String::from_utf8_lossy(&pattern.text()).into_owned(),
                 });
+            }
+            Derivation::Normalize { from } => {
+                config.normalize = Some(NormalizeConfig { from: from.clone() });
             }
             Derivation::Lookup { from, values } => {
                 config.lookup = Some(LookupConfig::of(from, values))
@@ -146,7 +165,7 @@ impl ClientAddressConfig {
             forwarded: self.forwarded,
             trusted_proxies: self.trusted_proxies.0,
             ipv4_prefix: ipv4_prefix.unwrap_or(Prefixes::WHOLE.ipv4),
-            ipv6_prefix: ipv6_prefix.unwrap_or(Prefixes::WHOLE.ipv6),
+            ipv6_prefix,
         }
     }
 }

@@ -8,8 +8,7 @@ use gabion_rule::config::{DIRECTIVE_OPTIONS, PaceWord};
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::policy::{PolicyError, parse_limits};
 use gabion_rule::{
-    Algorithm, DescriptorConfig, DurationText, Mode, Notice, Overdraft, Pace, Rule, RuleConfig,
-    Sliding,
+    Algorithm, DescriptorConfig, DurationText, Mode, Notice, Pace, Rule, RuleConfig, Sliding,
 };
 use gabion_sim::config::{SimRule, WorldConfig};
 use gabion_sim::scenario::{ScenarioError, validate};
@@ -291,7 +290,7 @@ fn to_simulated((rule, notices): &Built, members: usize) -> Understood {
     if rule.tiers.is_some() || !rule.only_if.is_empty() || !rule.except_if.is_empty() {
         notices.push("conditions and tiers are left out here: the limit alone is run".to_owned());
     }
-    if rule.overdraft != Overdraft::Off {
+    if rule.overdraft.is_stated() {
         notices.push("overdraft is not simulated: a denied request charges nothing".to_owned());
     }
     if rule.delay.is_some() {

@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use gabion_observe::billing::is_billed;
 use gabion_rule::lists::{Location, list_of};
 use gabion_rule::own_limits::limit_from;
-use gabion_rule::{Key, Mode, Overdraft};
+use gabion_rule::{Key, Mode};
 
 use super::counters::STRANGER;
 use super::{Candidate, Customers};
@@ -205,7 +205,7 @@ impl Meters<'_> {
         let rule = limit.rule?;
         let index = limit.index.try_into().ok()?;
         let is_late = rule.charge.is_some() || self.admin.rules().holds(index);
-        let overdraws = self.admin.rules().overdraft(index) != Overdraft::Off;
+        let overdraws = self.admin.rules().overdraft(index).is_stated();
         if rule.mode != Mode::Enforce || is_late || overdraws {
             return None;
         }

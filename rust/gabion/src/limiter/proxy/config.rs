@@ -309,7 +309,8 @@ fn needs(policy: &Policy) -> BTreeMap<String, Needs> {
         domains.entry(&rule.domain).or_default().push(rule.clone());
     }
     let mut needs = BTreeMap::new();
-    for (domain, rules) in domains {
+    for (domain, mut rules) in domains {
+        rules.iter_mut().for_each(Rule::apply_to_requests);
         if let Ok(table) = RuleTable::with_attributes(rules, &policy.attributes) {
             needs.insert(domain.to_owned(), Needs::of(&table));
         }

@@ -6,7 +6,7 @@ use gabion_observe::verdict_log::logs_decisions;
 use gabion_pipeline::lifecycle::{End, Estimate, reports};
 use gabion_pipeline::stats::Cause;
 use gabion_pipeline::{Batch, Entry, Finding, ReferenceMode, Summary};
-use gabion_rule::{ClusterTime, Scan};
+use gabion_rule::{ClusterTime, Counted, Rule, Scan};
 
 use super::call::{Call, Caller, Descriptor};
 use super::select::{STATUS, Selecting, statuses};
@@ -166,6 +166,16 @@ impl<T, F: Fn(Findings<'_>) -> T> Respond for &Responding<'_, F> {
             // an estimate stays, since it can be charged at once.
             let checks = &mut batch.checks;
             checks.retain(|check| !check.holds() || check.reserves());
+        }
+        // What a rule holds for an attempt comes back only with its status. spec: pace-11
+        if !self.call.promises_status {
+            let rules = &request.policy.ruleset.rules;
+            for check in &mut batch.checks {
+                let is_implied = rules
+                    .rule(check.rule)
+                    .is_some_and(Rule::is_exact_by_default);
+                check.stays_local = is_implied && check.counted == Counted::Read && !check.holds();
+            }
         }
         budget::assign_overdrafts(request.policy, self.call, &mut batch.checks);
     }

@@ -1,33 +1,13 @@
-//! Recognises budgets that are checked before a request and charged after its response.
-//!
-//! A budget of tokens or bytes takes two calls. The first has 0 hits, and only asks whether
-//! anything is left. The second states the real cost. Envoy ignores the verdict of the second call,
-//! so its cost has to be recorded even when it crosses the limit. Otherwise a budget with 10 tokens
-//! left would deny, and forget, every cost above 10, and never run out.
-//!
-//! Native rules opt in with `overdraft`. Rules from the files of envoyproxy/ratelimit have no such
-//! setting, and the protocol does not mark the second call, so the pattern itself is recognised.
-
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+//! Recognises [budgets](crate::limiter::budget) under the rules of envoyproxy/ratelimit, whose
+//! files cannot state `overdraft`, and warns about a budget whose costs cannot be recorded.
 
 use gabion_pipeline::stats::Said;
 use gabion_pipeline::{Check, Finding};
 use gabion_rule::{Mode, Overdraft as Setting};
-use gabion_support::throttle::Throttle;
 use gabion_table::Overdraft;
 
 use super::call::Call;
 use crate::limiter::policy::Policy;
-
-/// What calls have shown about one rule's use as a budget.
-#[derive(Default)]
-pub(in crate::limiter) struct BudgetUse {
-    /// Whether a call has checked the rule with 0 hits. A caller that does so usually reports the
-    /// cost in a later call.
-    is_checked: AtomicBool,
-    /// Throttles the warning that the rule needs `overdraft`.
-    warning: Throttle,
-}
 
 /// Marks the charges of `call` that are recorded even if it is denied. That is so if the call
 /// states a cost, or the rule has been checked with 0 hits. A rule that has had a refund also
@@ -53,7 +33,7 @@ pub(super) fn assign_overdrafts(policy: &Policy, call: &Call<'_>, checks: &mut [
 /// Whether the check's rule has been checked with 0 hits, or has had a refund.
 fn is_used_as_budget(policy: &Policy, check: &Check) -> bool {
     let counters = policy.ruleset.counters.as_ref();
-    policy.state(check.rule).budget.is_checked.load(Relaxed)
+    policy.state(check.rule).checked.is_set()
         || counters.is_some_and(|table| table.has_refunds(check.index))
 }
 
@@ -63,20 +43,17 @@ pub(super) fn observe(policy: &Policy, finding: Finding<'_>) {
     let check = finding.check;
     // A check that holds a slot or a reservation belongs to another mechanism, and does not count.
     if check.hits == 0 && !check.refund && !check.holds() {
-        policy
-            .state(check.rule)
-            .budget
-            .is_checked
-            .store(true, Relaxed);
+        policy.state(check.rule).checked.set();
     } else if finding.said() == Said::Denied
+        && check.hits > 1
         && check.overdraft.is_none()
-        && policy.state(check.rule).budget.is_checked.load(Relaxed)
+        && policy.state(check.rule).checked.is_set()
     {
         warn(policy, check);
     }
 }
 
-/// Warns that an enforced rule looks like a budget, but lacks `overdraft`.
+/// Warns that an enforced rule looks like a budget, but cannot become one by default.
 #[cold]
 fn warn(policy: &Policy, check: &Check) {
     let rules = &policy.ruleset.rules;
@@ -85,10 +62,11 @@ fn warn(policy: &Policy, check: &Check) {
     };
     // A rule's price computes the cost from the request. That can come to 0 without the caller
     // having meant a check with 0 hits.
-    if rule.mode != Mode::Enforce || rules.has_price(check.rule) {
+    if rule.mode != Mode::Enforce || rule.overdraft != Setting::Auto || rules.has_price(check.rule)
+    {
         return;
     }
-    let throttle = &policy.state(check.rule).budget.warning;
+    let throttle = &policy.state(check.rule).overdraft_warning;
     if throttle.pass(gabion_driver::monotonic_now()) {
         tracing::warn!(
             event = "overdraft_needed",

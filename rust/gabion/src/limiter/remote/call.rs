@@ -80,6 +80,8 @@ pub struct Call<'c> {
     pub descriptors: &'c [Descriptor<'c>],
     /// Whether the caller has stated a cost, and not left the default of one hit.
     pub states_cost: bool,
+    /// Whether the caller has promised to report the status of its response.
+    pub promises_status: bool,
     /// Set if the call must be decided as envoyproxy/ratelimit would.
     pub reference: Option<&'c ReferenceMode>,
 }

@@ -53,6 +53,9 @@ impl Select for Selecting<'_> {
             return self.add_forwarded(selector);
         }
         for (position, descriptor) in self.call.descriptors.iter().enumerate() {
+            if self.policy.budgets.concern(descriptor.hits) {
+                selector.mark_rare();
+            }
             selector.cost = Cost {
                 descriptor: position,
                 hits: descriptor.hits,

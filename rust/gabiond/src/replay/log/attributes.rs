@@ -8,7 +8,7 @@
 use std::borrow::Cow;
 use std::net::SocketAddr;
 
-use gabion::http_request::normalized_path as path;
+use gabion_rule::normal_form;
 
 use super::client;
 
@@ -337,11 +337,11 @@ impl Part {
                 Part::Address.of(last.unwrap_or_default().trim_ascii())
             }
             Part::Method => words.next().unwrap_or_default().into(),
-            Part::Path if field.starts_with(b"/") => path(field),
+            Part::Path if field.starts_with(b"/") => normal_form::path(field).into(),
             // The target is the second word of a request line, or else the whole field. Without a
             // slash, as in `OPTIONS *`, it has no path.
             Part::Path => match words.nth(1).unwrap_or(field) {
-                target if target.contains(&b'/') => path(target),
+                target if target.contains(&b'/') => normal_form::path(target).into(),
                 _ => Cow::default(),
             },
         }

@@ -19,6 +19,8 @@ pub struct SourceText {
     pub template: String,
     /// Whether it is the response status, which is only available after the response.
     pub is_status: bool,
+    /// Whether it can be `$binary_remote_addr`, which rules then see as text.
+    pub may_be_binary: bool,
 }
 
 /// Default templates of well-known attributes. Others default to the variable of their name.
@@ -102,6 +104,7 @@ fn source(name: &str, settings: &Settings) -> Result<SourceText, ConfError> {
     };
     Ok(SourceText {
         name: name.to_owned(),
+        may_be_binary: settings.addresses.may_be_binary(&template),
         template,
         is_status: name == STATUS,
     })

@@ -9,7 +9,6 @@ use super::endpoints::endpoint;
 use super::idle::is_catch_all;
 use super::outline::Directive;
 use crate::config::catalog::Catalog;
-use crate::config::settings::Settings;
 
 /// The directives that select rules, as opposed to the zones of `limit_req` and `limit_conn`.
 pub(super) const SELECTORS: [&str; 2] = ["gabion_limit", "gabion_domain"];
@@ -171,19 +170,14 @@ pub(super) struct Applied<'c> {
 /// Finds the rules that a level's directives select.
 pub(super) struct Rules<'c> {
     pub(super) catalog: &'c Catalog,
-    pub(super) settings: &'c Settings,
     by_name: BTreeMap<&'c str, RuleIdx>,
 }
 
 impl<'c> Rules<'c> {
-    pub(super) fn new(catalog: &'c Catalog, settings: &'c Settings) -> Self {
+    pub(super) fn new(catalog: &'c Catalog) -> Self {
         let names = catalog.rules.iter().map(|bound| &*bound.rule.name);
         let by_name = names.zip(0..=RuleIdx::MAX).collect();
-        Rules {
-            catalog,
-            settings,
-            by_name,
-        }
+        Rules { catalog, by_name }
     }
 
     /// The rules that a level applies through one of the [`SELECTORS`], less those that cannot

@@ -15,6 +15,8 @@ pub(crate) struct Neighbours {
     pub(crate) has_limit_conn: bool,
     /// A `limit_req` that can delay a request.
     pub(crate) has_delay: bool,
+    /// `limit_req` or `limit_conn`, in `http` or `stream`.
+    pub(crate) has_any_limiter: bool,
     /// `proxy_half_close on`.
     pub(crate) has_half_close: bool,
 }
@@ -29,6 +31,7 @@ impl Neighbours {
         Neighbours {
             has_limit_req: !limits.is_empty(),
             has_limit_conn: !named(&of_http, "limit_conn").is_empty(),
+            has_any_limiter: !limits.is_empty() || !named(&all, "limit_conn").is_empty(),
             has_delay: limits.iter().any(|limit| delays(limit)),
             has_half_close: half_closes
                 .iter()

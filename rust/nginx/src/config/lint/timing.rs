@@ -1,13 +1,11 @@
 //! Warnings about limits that nginx evaluates before their variables have a value.
 //!
-//! Limits run before the request's body is read, before `auth_request_set`, and long before the
-//! response.
+//! Limits run before the request's body is read, and long before the response.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::outline::Directive;
 use super::{Definitions, flatten};
-use crate::config::after_access;
 use crate::config::cost::{MEASURES, UPSTREAM, is_among};
 use crate::config::words::variables;
 
@@ -38,12 +36,10 @@ pub(crate) enum UriUse {
 
 /// When a level evaluates a limit.
 #[derive(Clone, Copy)]
-pub(crate) struct Moment<'a> {
+pub(crate) struct Moment {
     pub(crate) is_stream: bool,
     /// Whether an upstream can have answered already, as in the target of `X-Accel-Redirect`.
     pub(crate) is_internal: bool,
-    /// The variables that `auth_request_set` has yet to assign.
-    pub(crate) unset: &'a [String],
 }
 
 /// The variables that each template depends on. Many locations share a template.
@@ -111,7 +107,6 @@ impl Inputs {
         let admission = Moment {
             is_stream: false,
             is_internal: false,
-            unset: &[],
         };
         // An input is late if its final value may not exist at admission. That includes a variable
         // of `set`, which a script may assign again at any time.
@@ -131,17 +126,17 @@ impl Inputs {
         }
     }
 
-    /// Why the limit that a level applies as `name` cannot use `template` yet.
-    pub(crate) fn problem(&mut self, template: &str, name: &str, at: Moment<'_>) -> Option<String> {
+    /// Whether a template depends on any of these variables.
+    pub(crate) fn reads_any(&self, template: &str, names: &[String]) -> bool {
+        let inputs = self.definitions.inputs(variables(template));
+        names.iter().any(|name| inputs.contains(name))
+    }
+
+    /// Why a limit cannot use `template` yet.
+    pub(crate) fn problem(&mut self, template: &str, at: Moment) -> Option<String> {
         let entry = self.known.entry(template.to_owned());
         let inputs = entry.or_insert_with(|| self.definitions.inputs(variables(template)));
         for variable in inputs.iter() {
-            if at.unset.contains(variable) {
-                let directive = after_access::DIRECTIVE;
-                return Some(format!(
-                    "reads ${variable} before auth_request_set assigns it; add {directive} {name}"
-                ));
-            }
             // A variable that the configuration defines is not nginx's own, whatever its name. Its
             // inputs are in the set too, and are checked in their turn.
             if self.definitions.defines(variable) {
@@ -156,7 +151,7 @@ impl Inputs {
 }
 
 /// What one of nginx's own variables still waits for at this moment, and the remedy.
-fn awaited_event(variable: &str, at: Moment<'_>) -> Option<&'static str> {
+fn awaited_event(variable: &str, at: Moment) -> Option<&'static str> {
     let is_of_response = is_among(variable, &MEASURES) || is_among(variable, &OF_RESPONSE);
     if is_of_response || (is_among(variable, &OF_UPSTREAM) && !at.is_internal) {
         Some(

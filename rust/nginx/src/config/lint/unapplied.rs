@@ -151,7 +151,7 @@ fn warning(rule: &Rule, limit: &str, name: &str, is_named: bool, settings: &Sett
     let why = if is_named {
         "each location replaces the directive that names it, or has gabion off"
     } else if settings.named.domains.contains(&rule.domain) {
-        "gabion_domain applies only rules with match: request"
+        "gabion_domain applies only the rules that read a request's attributes"
     } else {
         "no server or location applies it"
     };

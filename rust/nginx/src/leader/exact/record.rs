@@ -69,11 +69,12 @@ mod step_kind {
     pub(super) const RECALL: u64 = 7;
 }
 
-/// In a `Queue` record, the `size` word has the queue's size in its low 32 bits, and these three
+/// In a `Queue` record, the `size` word has the queue's size in its low 32 bits, and these four
 /// flags above them. A size of 10 with `IS_RETURNING` is `0x2_0000_000a`.
 const IS_EXACT: u64 = 1 << 32;
 const IS_RETURNING: u64 = 1 << 33;
 const HAS_LACKED_QUOTA: u64 = 1 << 34;
+const IS_IMPLIED: u64 = 1 << 35;
 
 /// The kinds of record from the leader.
 ///
@@ -130,6 +131,7 @@ pub(super) fn put_step(ticket: u64, claim: &Claim, step: Step, out: &mut Vec<u8>
         Step::Queue(place, arrival) => {
             let size = u64::from(place.queue.size)
                 | (u64::from(place.is_exact) * IS_EXACT)
+                | (u64::from(place.queue.is_implied) * IS_IMPLIED)
                 | (u64::from(arrival.is_returning) * IS_RETURNING)
                 | (u64::from(arrival.has_lacked_quota) * HAS_LACKED_QUOTA);
             [size, place.tenant.to_bits(), place.rank]
@@ -191,6 +193,7 @@ fn decode_step(words: Words) -> (u64, Claim, Step) {
                 queue: Queue {
                     size: narrow(size % IS_EXACT),
                     timeout_ns: cost,
+                    is_implied: size & IS_IMPLIED != 0,
                 },
                 is_exact: size & IS_EXACT != 0,
                 tenant: Tenant::from_bits(tenant),

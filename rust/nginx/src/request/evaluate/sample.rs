@@ -22,7 +22,8 @@ use crate::memory::zone::Zone;
 
 impl<R: RequestContext> recorder::Request for Evaluator<'_, R> {
     fn read_key<T>(&self, check: &Check, read: impl FnOnce(&[Entry<'_>]) -> T) -> Option<T> {
-        self.with_key(check.rule, read)
+        let table = &self.catalog.table;
+        self.with_key(check.rule, |key| table.with_counted(check.rule, key, read))
     }
 
     fn key_name(&self, check: &Check, formatter: &Formatter) -> Option<Name> {

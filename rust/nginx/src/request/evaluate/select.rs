@@ -11,6 +11,7 @@ use gabion_pipeline::caller::Caller;
 use gabion_pipeline::clients::Client;
 use gabion_pipeline::stats::Cause;
 use gabion_pipeline::{Check, Entry, Rules, Selector};
+use gabion_rule::address_keys::{AddressForm, is_subscriber};
 use gabion_rule::attributes::{AttributeRef, Found, Resolver, Source};
 use gabion_rule::network::hops_in;
 use gabion_rule::{
@@ -37,7 +38,16 @@ impl<'a, R: RequestContext> Attributes<'a, R> {
     #[inline(never)]
     fn read_first(&self, index: u16, known: &Cell<Option<Found<'a>>>) -> Found<'a> {
         let value = self.evaluator.read(Variable::Attribute(index.into()));
-        let found = value.map_or(Found::Failed, Found::of);
+        let mut found = value.map_or(Found::Failed, Found::of);
+        if let Found::Value(value) = found
+            && matches!(value.len(), 4 | 16)
+            && self.evaluator.catalog.sources[usize::from(index)].may_be_binary
+        {
+            found = Found::of(
+                self.evaluator
+                    .address_in_form(value, AddressForm::BinaryAsText),
+            );
+        }
         known.set(Some(found));
         found
     }
@@ -248,13 +258,40 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         let value = match self.read(Variable::Binding(rule, at)) {
             None => return Err(Dropped::Unreadable),
             Some([]) => fallback()?.as_bytes(),
-            Some(value) => value,
+            Some(value) => match self.bound(rule).rule.address_forms.get(at) {
+                Some(&form @ (AddressForm::Binary | AddressForm::BinaryAsText))
+                    if form.may_change(value) =>
+                {
+                    self.address_in_form(value, form)
+                }
+                _ => value,
+            },
         };
         // A rule may apply only to certain values.
         if !pattern.value.matches(value) {
             return Err(Dropped::Value);
         }
         Ok((&pattern.key, value))
+    }
+
+    /// The text of the client's address, if `value` is its bytes and `form` counts it as text. A
+    /// `map` can also give any other value, which stays as it is.
+    #[inline(never)]
+    fn address_in_form(&self, value: &'a [u8], form: AddressForm) -> &'a [u8] {
+        let Some(address) = self.request.address() else {
+            return value;
+        };
+        let is_address = match address {
+            IpAddr::V4(address) => {
+                *value == address.octets() || *value == address.to_ipv6_mapped().octets()
+            }
+            IpAddr::V6(address) => *value == address.octets(),
+        };
+        if is_address && (form == AddressForm::BinaryAsText || is_subscriber(address)) {
+            self.request.peer()
+        } else {
+            value
+        }
     }
 
     /// `None` if the value cannot be evaluated or is too long. It also adds up the lengths, by
@@ -331,7 +368,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         let mut derived = self.table().attributes().attributes().iter();
         let at = match derived.position(|attribute| attribute.name.as_bytes() == name) {
             Some(at) => AttributeRef::Derived(u8::try_from(at).ok()?),
-            None => AttributeRef::Source(self.table().sources().find(name)?),
+            None => AttributeRef::raw(name, self.table().sources().find(name)?),
         };
         self.with_attributes(|values| values.value(at).value().map(f))
     }

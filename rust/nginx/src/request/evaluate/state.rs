@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use gabion_admit::headers::{Families, RuleText, Shown};
 use gabion_pipeline::lifecycle::{QueueOutcome, Queued};
 
-use super::{Evaluation, Trial};
+use super::{Evaluation, Refundable, Trial};
 use crate::request::answer::Status;
 
 /// A group of limits that is decided together. Each limit counts a request at most once.
@@ -143,6 +143,10 @@ pub(crate) struct State<'r> {
     /// Whether it went to an error page before any upstream had received it. Its cost is then
     /// settled as that of a request that was never served.
     pub(crate) has_failed_unserved: Cell<bool>,
+    /// The quotas that it gets back if a limiter rejects it.
+    pub(crate) refundable: Cell<Option<&'r Refundable<'r>>>,
+    /// Whether an upstream or an access check has answered it, so that it keeps its charges.
+    pub(crate) was_answered: Cell<bool>,
     /// The last dry run of `gabion_limit_req`. A later location that enforces the same zone judges
     /// that charge, rather than counting the request again.
     pub(crate) trial: Cell<Option<&'r Trial<'r>>>,
@@ -159,6 +163,17 @@ impl<'r> State<'r> {
 
     pub(crate) fn is_rejected(&self) -> bool {
         self.done.get() & REJECTED != 0
+    }
+
+    /// Whether `gabion_limit_req` or `gabion_limit_conn` has rejected it.
+    pub(crate) fn is_rejected_by_zone(&self) -> bool {
+        let stages = [
+            Stage::LimitReq,
+            Stage::LimitReqAfterAccess,
+            Stage::LimitConn,
+        ];
+        let mut latest = stages.into_iter().filter_map(|stage| self.latest(stage));
+        latest.any(|evaluation| evaluation.answer.status == Status::Rejected)
     }
 
     /// Stores a stage's result. A rejection ends all stages, so that the error page is not limited

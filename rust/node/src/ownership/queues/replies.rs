@@ -20,7 +20,12 @@ use gabion_admit::{Outcome, Reading};
 use super::Queuer;
 use super::line::Line;
 use super::waiter::{LineId, NEVER, Turn};
+use crate::limits::SECOND;
 use crate::ownership::asker::Reply;
+
+/// A longer estimate shows that charged hits fill the limit, and not attempts that are running. An
+/// implied queue waits only for the latter. spec: pace-11
+const ATTEMPTS_WAIT_MAX_NS: u64 = SECOND;
 
 impl Queuer<'_, '_> {
     /// Acts on an owner's reply to a waiter's current ask.
@@ -81,7 +86,12 @@ impl Queuer<'_, '_> {
         }
         // A turn beyond the queue's timeout counts as a full queue, and a turn beyond only the
         // caller's deadline as a timeout.
-        let exit = if served_at > waiter.timeout_at() {
+        let is_implied = waiter
+            .need()
+            .place
+            .is_some_and(|place| place.queue.is_implied);
+        let is_used_up = is_implied && wait_ns > ATTEMPTS_WAIT_MAX_NS;
+        let exit = if is_used_up || served_at > waiter.timeout_at() {
             Exit::Full
         } else if served_at > waiter.deadline {
             Exit::TimedOut

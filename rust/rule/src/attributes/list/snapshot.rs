@@ -274,7 +274,7 @@ impl Snapshot {
     }
 
     /// The first address of each range that has a value.
-    pub(crate) fn range_starts(&self) -> impl Iterator<Item = IpAddr> + '_ {
+    fn range_starts(&self) -> impl Iterator<Item = IpAddr> + '_ {
         let ipv4 = self.ranges::<IPV4_RECORD_BYTES>(&self.ipv4);
         let ipv4 = ipv4.filter_map(|record| Some(u32::from_le_bytes(*record.first_chunk()?)));
         let ipv6 = self.ranges::<IPV6_RECORD_BYTES>(&self.ipv6);

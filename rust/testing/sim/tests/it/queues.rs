@@ -37,7 +37,11 @@ struct Site {
 }
 
 fn queue(size: u32, timeout_ns: u64) -> Option<Queue> {
-    Some(Queue { size, timeout_ns })
+    Some(Queue {
+        is_implied: false,
+        size,
+        timeout_ns,
+    })
 }
 
 impl Site {
