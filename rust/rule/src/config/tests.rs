@@ -289,7 +289,7 @@ fn all_errors_in_names_and_descriptors_are_reported_at_once() {
     bad.descriptors = Vec::new();
     let errors = bad.build(&[]).unwrap_err();
     let settings: Vec<_> = errors.iter().map(RuleError::setting).collect();
-    let expected = ["name", "domain", "descriptors", "rate", "members", "queue"];
+    let expected = ["name", "descriptors", "rate", "members", "queue"];
     assert_eq!(settings, expected);
     let mut many = read("rate=1r/s").unwrap();
     many.descriptors = vec![many.descriptors[0].clone(); 33];
@@ -328,12 +328,12 @@ fn the_description_shows_the_whole_rule() {
     assert_eq!(
         rule.describe(),
         "r domain=d limiter=shared [ip=*] rate=600r/m window=1m bucket=1s sliding=live \
-         (limit 600) cardinality=1000 mode=dry_run error_budget=20000ppm"
+         (limit 600) cardinality=1000 mode=dry_run pace=fast error_budget=20000ppm"
     );
     let (rule, _) = build("rate=0.5r/s burst=3");
     assert_eq!(
         rule.describe(),
-        "r domain=d [ip=*] rate=0.5r/s burst=3 mode=enforce"
+        "r domain=d [ip=*] rate=0.5r/s burst=3 mode=enforce pace=fast"
     );
 }
 

@@ -335,7 +335,7 @@ mod tests {
             ("flags: {}", "it belongs at the top level"),
             (
                 "zzz: 1",
-                "the usual keys are name, domain, descriptors, rate,",
+                "the usual keys are name, by, rate,",
             ),
         ] {
             let error = errors(&rule_with(setting));

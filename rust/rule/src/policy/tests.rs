@@ -87,7 +87,7 @@ fn a_misspelt_key_is_refused_with_place_and_suggestion() {
     let all = errors(&text);
     assert!(all[1].ends_with("did you mean limits?") || all[0].ends_with("did you mean limits?"));
     let text = GOOD.replace("pace: fast", "frobnicate: 1");
-    assert!(error(&text).contains("the usual keys are name, domain, descriptors, "));
+    assert!(error(&text).contains("the usual keys are name, by, rate, "));
     let text = GOOD.replace("mode: dry_run", "mode: dryrun");
     assert_eq!(
         error(&text),
@@ -136,7 +136,6 @@ fn unknown_keys_and_conflicts_are_all_reported_in_file_order() {
                 - {name: b, domain: d, match: request, rte: 1r/s}\n";
     let all = errors(yaml);
     let starts = [
-        "p.yaml:2:3: limits[0].domain: domain is missing",
         "p.yaml:4:12: limits[0].members: pace and members cannot be combined",
         "p.yaml:6:3: limits[1].rate: rate is missing",
         "p.yaml:6:40: limits[1].rte: unknown key; did you mean rate?",

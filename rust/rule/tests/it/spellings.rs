@@ -188,7 +188,7 @@ fn an_explicit_default_error_budget_is_not_overridden() {
 fn a_diff_names_only_the_option_that_changed() {
     for (base, added, expected) in [
         ("", "pace: exact", "pace fast -> exact"),
-        ("", "overdraft: on", "overdraft false -> true"),
+        ("", "overdraft: on", "overdraft auto -> true"),
         ("burst: 5,", "delay: 0", "delay none -> 0"),
         ("", "raw_body: wait", "raw_body none -> wait"),
         (
@@ -233,7 +233,7 @@ fn overdraft_works_with_every_algorithm_and_keeps_the_counters() {
     for limit in ["rate: 9/m", "rate: 9/m, bucket: 1s", "rate: 9/m, burst: 3"] {
         let off = load(limit);
         let on = load(&format!("{limit}, overdraft: true"));
-        assert_eq!(load(&format!("{limit}, overdraft: off")), off);
+        assert_eq!(load(&format!("{limit}, overdraft: auto")), off);
         let rule = round_trip(&on);
         let plain = &off.rules[0];
         assert_eq!(

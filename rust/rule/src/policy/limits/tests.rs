@@ -158,7 +158,7 @@ rate: 1r/s, descriptors: [{key: k, fallback: b}]
   4:36: descriptors: descriptors=k: fallback replaces a missing key, which only match: request
     allows; write match: request, or leave fallback out
 rate: 1r/s, descriptors: []
-  4:29: descriptors: descriptors is missing: at least one key to count by
+  4:29: descriptors: descriptors is missing: at least one key to count by, as in by: user
 match: requests, rate: 1r/s, descriptors: [{key: k}]
   4:11: match: requests is not one of: all, path, request; did you mean request?
 "#;
