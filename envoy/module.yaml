@@ -45,8 +45,8 @@ static_resources:
                           bind:
                             user: {header: x-user}
                           limits:
-                          - {name: per_ip, domain: edge, match: request, descriptors: [{key: peer}], rate: 100r/m}
-                          - {name: per_user, domain: edge, match: request, descriptors: [{key: user}], rate: 5r/h, burst: 5,
+                          - {name: per_ip, domain: edge, by: peer, rate: 100r/m}
+                          - {name: per_user, domain: edge, by: user, rate: 5r/h, burst: 5,
                              raw_body: '{"error":"slow down"}', raw_body_type: application/json}
                   - name: envoy.filters.http.router
                     typed_config:

@@ -23,5 +23,5 @@ storage:
 limits: []
 #- name: per_address
 #  domain: edge
-#  descriptors: [{key: remote_address}]
+#  by: remote_address
 #  rate: 100r/m

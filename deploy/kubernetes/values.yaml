@@ -15,7 +15,6 @@ policy: |
   limits:
   - name: per_address
     domain: edge
-    match: request
-    # Envoy's action `remote_address: {}`; nginx: gabion_bind remote_address $remote_addr.
-    descriptors: [{key: remote_address}]
+    # Envoy's action `remote_address: {}`, or nginx's $remote_addr.
+    by: remote_address
     rate: 600r/m

@@ -9,6 +9,5 @@ attributes:
 limits:
 - name: per_address
   domain: edge
-  match: request
-  descriptors: [{key: client_ip}]
+  by: client_ip
   rate: 60r/m

@@ -33,7 +33,7 @@ spec:
                   key_secret_file: /etc/gabion-keys/counters.secret
                 discovery: {dns: "gabion-gossip.istio-system.svc.cluster.local:7946"}
                 limits:
-                  - {name: per_ip, domain: edge, descriptors: [{key: remote_address}], rate: 600r/m}
+                  - {name: per_ip, domain: edge, by: remote_address, rate: 600r/m}
 ---
 # The members. Pods are listed before they are ready, so that they can fetch the counts first.
 apiVersion: v1

@@ -8,12 +8,11 @@ forward_auth:
   headers: {user: x-user}
 response_headers: always
 limits:
-- {name: per_ip, domain: edge, match: request, descriptors: [{key: remote_address}], rate: 1000r/h}
-- {name: per_user, domain: edge, match: request, descriptors: [{key: user}], rate: 100r/h}
+- {name: per_ip, domain: edge, by: remote_address, rate: 1000r/h}
+- {name: per_user, domain: edge, by: user, rate: 100r/h}
 - name: login
   domain: edge
-  match: request
-  descriptors: [{key: remote_address}]
+  by: remote_address
   only_if: [{path: "/login*", method: POST}]
   rate: 3r/h
   raw_body: '{"error":"slow down"}'

@@ -4,8 +4,7 @@ attributes:
 limits:
 - name: parallel
   domain: llm
-  match: request
-  descriptors: [{key: user}]
+  by: user
   concurrency: 2
   tiers: {by: plan, rates: {pro: 8}}
   queue: {size: 20, timeout: 30s}
@@ -17,8 +16,7 @@ limits:
 # Error statuses are free, but for 524: the gateway gave up on an answer that may still be billed.
 - name: input_tokens
   domain: llm
-  match: request
-  descriptors: [{key: user}]
+  by: user
   rate: 100000r/d
   tiers: {by: plan, rates: {pro: 10000000r/d}}
   estimate: max_input
@@ -35,8 +33,7 @@ limits:
     byte, and for a whole context if it has a file, a reasoning item or an earlier response."}}'
 - name: output_tokens
   domain: llm
-  match: request
-  descriptors: [{key: user}]
+  by: user
   rate: 20000r/d
   tiers: {by: plan, rates: {pro: 500000r/d}}
   estimate: max_output
@@ -52,8 +49,7 @@ limits:
 # The estimates are likely costs, since a few worst cases would fill the quota and hold up everyone.
 - name: provider_tokens
   domain: llm
-  match: request
-  descriptors: [{key: provider}]
+  by: provider
   rate: 2000000r/m
   burst: 2000000
   estimate: likely_total

@@ -1,5 +1,4 @@
 -- Sets x-account to the name in a request's Basic credentials, whatever the client sent as x-account.
--- If your login ignores case or spaces in names, do the same here.
 
 local DIGITS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
 

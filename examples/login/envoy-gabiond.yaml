@@ -26,7 +26,8 @@ static_resources:
             typed_config:
               "@type": type.googleapis.com/envoy.extensions.filters.http.ratelimit.v3.RateLimit
               domain: edge
-              timeout: 0.25s
+              # A login waits inside this call while five others of its account are being checked.
+              timeout: 5s
               failure_mode_deny: false
               rate_limited_as_resource_exhausted: true
               rate_limit_service:
@@ -53,6 +54,8 @@ static_resources:
                       - &path {request_headers: {header_name: ":path", descriptor_key: path}}
                       - &method {request_headers: {header_name: ":method", descriptor_key: method}}
                       - &client {remote_address: {}}
+                    # gabiond holds an attempt, and lets parallel ones wait, only if its status follows.
+                    - actions: [{generic_key: {descriptor_key: gabion_will_report, descriptor_value: status}}]
                     # After the response: did it fail?
                     - actions: [*account, *path, *method, *client, {generic_key: {descriptor_key: status, descriptor_value: "%RESPONSE_CODE%"}}]
                       apply_on_stream_done: true

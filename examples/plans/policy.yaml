@@ -9,9 +9,7 @@ attributes:
       token_file: billing.token
 limits:
 - name: calls
-  domain: api
-  match: request
-  descriptors: [{key: customer}]
+  by: customer
   rate: 3r/d
   tiers: {by: plan, rates: {free: 3r/d, pro: 1000r/d, staff: unlimited, suspended: 0}}
   limit_from: plan

@@ -19,5 +19,3 @@ limits:
     domain: edge
     descriptors: [{key: token_user}]
     rate: 1000r/d
-    # Record the cost that crosses the limit, and deny 0-hit checks once the budget is spent.
-    overdraft: true

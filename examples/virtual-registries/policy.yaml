@@ -5,8 +5,8 @@
 # throttle and the plan caps to a limit of their own, for each address and group.
 
 attributes:
-  # Whose X-Forwarded-For is believed: the proxies in front of this one. A client of IPv6 has a whole
-  # /64, so that is what is counted.
+  # Whose X-Forwarded-For is believed: the proxies in front of this one. The prefix keeps all
+  # addresses of an IPv6 subscriber on one side of the flag's percentage.
   client_ip:
     client_address:
       peer: peer
@@ -63,7 +63,7 @@ limits:
 # Paths that guess or change credentials, package paths or not, whatever the flag.
 - name: throttle_protected_paths
   domain: edge
-  match: request
+  by: client_ip
   only_if:
   - method: [POST, PUT]
     path:
@@ -71,7 +71,6 @@ limits:
     - /users/password
     - "/api/v4/session*"
     - "/api/v4/virtual_registries/packages/npm/*/-/user/*"
-  descriptors: [{key: client_ip}]
   rate: 10r/m
   raw_body: *later
 
@@ -79,16 +78,14 @@ limits:
 # and the container registry's paths (/v2/virtual_registries/container/...) are no package paths.
 - name: throttle_authenticated_api
   domain: edge
-  match: request
-  descriptors: [{key: user}]
+  by: user
   rate: 2000r/m
   raw_body: *later
 
 # ... and so many an hour as the user's plan has.
 - name: plan_caps
   domain: edge
-  match: request
-  descriptors: [{key: user}]
+  by: user
   rate: 5000r/h
   tiers:
     by: plan
@@ -99,11 +96,10 @@ limits:
 # here, whatever the flag.
 - name: throttle_unauthenticated
   domain: edge
-  match: request
+  by: client_ip
   only_if:
   - user: ""
   except_if:
   - path: "/api/v4/virtual_registries/*"
-  descriptors: [{key: client_ip}]
   rate: 500r/m
   raw_body: *later

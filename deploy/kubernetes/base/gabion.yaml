@@ -99,9 +99,8 @@ data:
     limits:
     - name: per_address
       domain: edge
-      match: request
-      # Envoy's action `remote_address: {}`; nginx: gabion_bind remote_address $remote_addr.
-      descriptors: [{key: remote_address}]
+      # Envoy's action `remote_address: {}`, or nginx's $remote_addr.
+      by: remote_address
       rate: 600r/m
 ---
 apiVersion: rbac.authorization.k8s.io/v1

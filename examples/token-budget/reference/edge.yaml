@@ -1,4 +1,4 @@
-# The same budget in the format of envoyproxy/ratelimit, which needs no overdraft setting:
+# The same budget in the format of envoyproxy/ratelimit:
 #
 #   gabiond --reference examples/token-budget/reference
 

@@ -16,7 +16,7 @@
 //!
 //! let policy = "
 //! limits:
-//! - {name: uploads, domain: api, descriptors: [{key: user}], rate: 1r/h, burst: 50}";
+//! - {name: uploads, by: user, rate: 1r/h, burst: 50}";
 //! let mut cluster = Cluster::new("127.0.0.1:0".parse()?);
 //! cluster.peers.listed.push("127.0.0.1:7946".parse()?);
 //! # cluster.peers.listed.clear();

@@ -85,7 +85,7 @@ impl Limiter {
 
     /// Charges one hit to every rule that applies, or to none if one of them denies.
     ///
-    /// A `match: request` rule picks the attributes that it needs. Any other rule applies only if
+    /// A rule picks the attributes that it needs. With `match: all` or `path`, it applies only if
     /// the attributes are exactly its descriptor's keys.
     #[inline]
     pub fn check(&self, attributes: &[(&str, impl AsRef<[u8]>)]) -> Decision<'_> {
@@ -109,8 +109,8 @@ impl Limiter {
     ///
     /// ```
     /// let limiter = gabion::Limiter::builder("limits:
-    /// - {name: per_user, domain: api, descriptors: [{key: user}], rate: 1r/h, burst: 5}
-    /// - {name: per_team, domain: api, descriptors: [{key: team}], rate: 1r/h, burst: 2}")
+    /// - {name: per_user, by: user, rate: 1r/h, burst: 5}
+    /// - {name: per_team, by: team, rate: 1r/h, burst: 2}")
     /// .build()?;
     /// let decision = limiter.check_descriptors(&[&[("user", "ann")], &[("team", "red")]], 3);
     /// assert_eq!((decision.is_allowed(), decision.rule()), (false, Some("per_team")));

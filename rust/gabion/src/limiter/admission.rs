@@ -158,8 +158,7 @@ impl Limiter {
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(async {
     /// let limiter = gabion::Limiter::builder("limits:
-    /// - {name: login, domain: app, match: request, descriptors: [{key: user}], rate: 5r/h,
-    ///    pace: exact, charge: {after: response, status: [401]}}")
+    /// - {name: login, by: user, rate: 5r/h, charge: {after: response, status: [401]}}")
     /// .build()?;
     /// let attempt = limiter.check_async(&[("user", "ann")]).await;
     /// assert!(attempt.is_allowed());
@@ -188,7 +187,7 @@ impl Limiter {
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(async {
     /// let limiter = gabion::Limiter::builder("limits:
-    /// - {name: tokens, domain: llm, descriptors: [{key: user}], rate: 1r/h, burst: 1000,
+    /// - {name: tokens, by: user, rate: 1r/h, burst: 1000,
     ///    reserve: true}")
     /// .build()?;
     /// let call = limiter.reserve(&[("user", "ann")], 800).await;
@@ -215,8 +214,8 @@ impl Limiter {
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(async {
     /// let limiter = gabion::Limiter::builder("limits:
-    /// - {name: input, domain: llm, descriptors: [{key: user}], rate: 9r/h, burst: 9000}
-    /// - {name: output, domain: llm, descriptors: [{key: user}], rate: 1r/h, burst: 1000,
+    /// - {name: input, by: user, rate: 9r/h, burst: 9000}
+    /// - {name: output, by: user, rate: 1r/h, burst: 1000,
     ///    reserve: true}")
     /// .build()?;
     /// let ann = [("user", "ann")];

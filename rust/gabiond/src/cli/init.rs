@@ -17,16 +17,11 @@ envoy_bind: off             # The gRPC port for Envoy, such as 127.0.0.1:8081.
 # Every answer has the x-ratelimit-* headers, not only a denial.
 response_headers: always
 
-# A call names a domain and gives a value for a key. Each value has its own counter.
+# Each user gets 100 requests a minute, and each address 600. A call names the domain `api`, and
+# gives a value for `user`, `address` or both.
 limits:
-- name: per-user
-  domain: api
-  descriptors: [{key: user}]
-  rate: 100r/m              # 100 requests a minute for each user
-- name: per-address
-  domain: api
-  descriptors: [{key: address}]
-  rate: 600r/m
+- {name: per-user, by: user, rate: 100r/m}
+- {name: per-address, by: address, rate: 600r/m}
 
 # To share the limits with a second member, uncomment the lines below and copy this file.
 # In the copy, change the three ports: 8080 to 8082, 9090 to 9092, and the gossip bind to 7947.

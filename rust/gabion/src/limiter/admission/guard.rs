@@ -226,7 +226,7 @@ impl Guard {
     /// ```
     /// # tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(async {
     /// let limiter = gabion::Limiter::builder("limits:
-    /// - {name: cents, domain: llm, match: request, descriptors: [{key: user}], rate: 1r/h,
+    /// - {name: cents, by: user, rate: 1r/h,
     ///    burst: 1000, estimate: 100, cost: {input: 3, output: 15}}")
     /// .build()?;
     /// let call = limiter.check_async(&[("user", "ann")]).await;

@@ -360,7 +360,7 @@ fn from_guide(mark: &str) -> String {
 
 fn the_guide_s_first_configuration_limits_each_address(recipe: &Recipe) {
     let site = Site::edited(recipe, &|name, text| match name {
-        "gabiond.yaml" => from_guide("{key: remote_address}"),
+        "gabiond.yaml" => from_guide("by: remote_address"),
         _ => text,
     });
     site.exhaust(2);
@@ -488,7 +488,7 @@ fn haproxy_limits_while_clients_fill_maxconn() {
 #[ignore = "needs the proxy; run tools/proxy-test"]
 fn haproxy_asks_each_healthy_member_and_no_other() {
     let [second, absent] = [(); 2].map(|()| reserve().unwrap());
-    let config = from_guide("{key: remote_address}").replace("127.0.0.1:8082", &second.to_string());
+    let config = from_guide("by: remote_address").replace("127.0.0.1:8082", &second.to_string());
     let member = Member::start_with(&config.replace(":9090", ":0"), &[]);
     let site = Site::edited(&HAPROXY, &|name, text| match name {
         "haproxy.cfg" => format!("{text}server second {second} check\nserver no {absent} check\n"),

@@ -125,6 +125,12 @@ fn init_writes_a_configuration_that_checks_without_a_warning_and_limits() {
     let (status, body) = http_post(member.ports.get("json").unwrap(), "/json", call);
     assert_eq!(status, 200);
     body.assert_contains(r#"{"key":"x-ratelimit-remaining","value":"99"}"#);
+
+    let both = r#""bob"}, {"key": "address", "value": "192.0.2.1"}"#;
+    let call = call.replace(r#""alice"}"#, both);
+    assert!(call.contains("address"), "{call}");
+    let (_, body) = http_post(member.ports.get("json").unwrap(), "/json", &call);
+    body.assert_contains(r#"{"key":"x-ratelimit-remaining","value":"99"}"#);
 }
 
 #[test]

@@ -59,7 +59,7 @@ const RULES: &str = "limits:
 - {name: ip, domain: edge, rate: 100r/m, descriptors: [{key: ip}], if_flag: some}
 - {name: per_tenant, domain: edge, rate: 100r/h, descriptors: [{key: tenant}]}
 - {name: per_ip, domain: edge, rate: 100r/h, descriptors: [{key: remote_address}]}
-- {name: login_account, domain: edge, rate: 5r/h, descriptors: [{key: account}]}
+- {name: login_account, domain: edge, rate: 5r/h, descriptors: [{key: account_name}]}
 - {name: clients, domain: edge, rate: 100r/h, descriptors: [{key: key}]}
 - {name: never_reset, domain: edge, rate: 100r/h, descriptors: [{key: customer}]}
 attributes: {plan: {lookup: {from: ip, values: {1.2.3.4: pro}}}}
@@ -277,7 +277,7 @@ impl World {
                 // If a call without an address were sampled, the ban of a network would be refused.
                 self.member.hit("api user=alice remote_address=192.0.2.9");
                 self.member
-                    .hit("edge ip=1.2.3.4 tenant=acme account=ann key=127.0.0.1");
+                    .hit("edge ip=1.2.3.4 tenant=acme account_name=ann key=127.0.0.1");
             }
             "demo" => return self.demonstrates(form),
             "init" => {

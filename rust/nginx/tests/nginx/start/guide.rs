@@ -110,9 +110,13 @@ fn the_first_rule_fits_into_ten_lines() {
 
 /// Starts nginx with an example from the guide, taking client addresses from a header.
 fn with_addresses(mark: &str) -> Nginx {
+    behind_realip(&block(mark))
+}
+
+fn behind_realip(block: &str) -> Nginx {
     let realip = "set_real_ip_from 127.0.0.1; real_ip_header X-Real-IP;";
     let locations = "location = /x.txt { } location = /state { gabion off; gabion_status; }";
-    let http = as_http(&block(mark)).replace("root DIR/html;", &format!("root DIR/html; {realip}"));
+    let http = as_http(block).replace("root DIR/html;", &format!("root DIR/html; {realip}"));
     let http = http.replace(
         "location / {",
         &format!("{locations} location / {{ try_files /x.txt =404;"),
@@ -128,7 +132,10 @@ fn from(nginx: &Nginx, address: &str, extra: &str) -> u16 {
 
 #[test]
 fn clients_are_counted_by_their_ipv6_network_or_ipv4_address() {
-    let nginx = with_addresses("$gabion_client_network");
+    let nginx = behind_realip(
+        "gabion_limit_rule by_network $gabion_client_network rate=100r/d;
+         server { location / { gabion_limit by_network; } }",
+    );
     for host in 0..100 {
         // Three spellings of one network, with a newline byte in the host part.
         let network = [

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use gabion_envoy_e2e::doors::{Cluster, Doors, until, wire};
+use gabion_envoy_e2e::doors::{Cluster, Doors, until};
 
 use crate::examples::common::{checked, denied_by, name, policy, registry};
 
@@ -48,8 +48,8 @@ fn the_client_is_the_rightmost_untrusted_hop() {
         // Ways to write one client.
         ("203.0.113.11:4711", "203.0.113.11"),
         ("::ffff:203.0.113.12", "203.0.113.12"),
-        ("2001:DB8:0:0::13", "2001:db8::13"),
-        ("[2001:db8::14]:443", "2001:db8::14"),
+        ("2001:DB8:0:13:0::1", "2001:db8:0:13::1"),
+        ("[2001:db8:0:14::1]:443", "2001:db8:0:14::1"),
         // An address just outside the trusted range is the client.
         ("203.0.113.15, 192.0.2.8, 10.1.2.3", "192.0.2.8"),
         ("203.0.113.16, 11.0.0.1", "11.0.0.1"),
@@ -209,18 +209,12 @@ limits:
     assert_eq!(ask("::ffff:203.0.113.50"), "per");
 }
 
-/// The whole address is the default.
 #[test]
-fn without_ipv6_prefix_the_whole_address_is_the_key() {
+fn without_ipv6_prefix_a_group_of_64_bits_is_the_key() {
     let doors = registry(Cluster::Apart, &settings("\"127.0.0.1\""));
-    for client in ["2001:db8:1:2::1", "2001:db8:1:2::2"] {
-        for _ in 0..2 {
-            let answer = wire::ask(doors.envoy, LINE, &[("X-Forwarded-For", client)]).unwrap();
-            assert_eq!(answer.status, 200);
-            let answer = wire::ask(doors.nginx, LINE, &[("X-Forwarded-For", client)]).unwrap();
-            assert_eq!(answer.status, 200);
-        }
-    }
-    let third = [("X-Forwarded-For", "2001:db8:1:2:0::2")];
-    assert_eq!(denied_by(&doors, LINE, &third), "registry_per_ip");
+    let ask = |client: &str| denied_by(&doors, LINE, &[("X-Forwarded-For", client)]);
+    assert_eq!(ask("2001:db8:1:2::1"), "passed");
+    assert_eq!(ask("2001:db8:1:2::2"), "passed");
+    assert_eq!(ask("2001:db8:1:2:ffff::3"), "registry_per_ip");
+    assert_eq!(ask("2001:db8:1:3::1"), "passed");
 }

@@ -131,17 +131,19 @@ fn parallel_guesses_get_exactly_the_limit_and_successes_cost_nothing() {
             .as_u64()
             .unwrap()
     };
-    let await_calls = |n: u64| wait_for("calls", || members.iter().map(calls).sum::<u64>() == n);
+    let await_descriptors =
+        |n: u64| wait_for("calls", || members.iter().map(calls).sum::<u64>() == n);
     let next = || requests.recv_timeout(PATIENCE).unwrap();
 
     let logins = send(envoy.listener, 12);
     (0..12).for_each(|_| respond(next(), 200));
     assert_eq!(statuses(logins), [200; 12]);
-    await_calls(24);
+    // The first call of a request has two descriptors, and the second call has one.
+    await_descriptors(12 * 3);
 
     let guesses = send(envoy.listener, 24);
     let held = [(); 5].map(|()| next());
-    await_calls(48);
+    await_descriptors(12 * 3 + 24 * 2);
     assert!(requests.try_recv().is_err(), "a sixth guess was admitted");
     held.into_iter().for_each(|stream| respond(stream, 401));
     assert_eq!(statuses(guesses), [&[401; 5][..], &[429; 19]].concat());

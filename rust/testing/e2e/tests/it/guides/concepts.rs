@@ -25,7 +25,7 @@ fn both_modules_limit_each_user() {
         assert_eq!(exhaust(proxy, "GET /", ANN, 100).status, 429);
         assert_eq!(ask(proxy, "GET /", BOB).status, 200);
     };
-    for directive in ["gabion_domain edge;", "gabion_limit per_user;"] {
+    for directive in ["gabion_domain api;", "gabion_limit per_user;"] {
         let dir = Scratch::new();
         dir.file("policy.yaml", &policy());
         let http = format!(
@@ -46,7 +46,7 @@ fn gabiond_and_the_library_limit_each_user() {
     let limiter = Limiter::builder(policy()).build().unwrap();
     let admit = |user: &str| {
         let entries = serde_json::json!([{"key": "user", "value": user}]);
-        let call = serde_json::json!({"domain": "edge", "descriptors": [{"entries": entries}]});
+        let call = serde_json::json!({"domain": "api", "descriptors": [{"entries": entries}]});
         let reply = block_on(post(gabiond.port("json"), "/json", &call.to_string()));
         [
             reply.unwrap().status == 200,

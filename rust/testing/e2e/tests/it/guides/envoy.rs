@@ -142,7 +142,7 @@ fn a_route_s_cost_of_five_admits_a_fifth_of_the_limit() {
 #[test]
 fn a_rule_picks_its_attribute_from_one_descriptor() {
     let backend = Backend::start();
-    let rule = "{name: r, domain: edge, match: request, descriptors: [{key: user}], rate: 3r/y}";
+    let rule = "{name: r, domain: edge, by: user, rate: 3r/y}";
     let gabiond = Gabiond::start(&format!("limits: [{rule}]"));
     let parts = Parts {
         filters: FILTER.text(),
@@ -157,7 +157,7 @@ fn a_rule_picks_its_attribute_from_one_descriptor() {
 
 #[test]
 fn a_budget_without_an_estimate_denies_once_it_is_spent() {
-    let rule = "{name: r, domain: edge, descriptors: [{key: user}], rate: 500r/y, overdraft: true}";
+    let rule = "{name: r, domain: edge, descriptors: [{key: user}], rate: 500r/y}";
     let gabiond = Gabiond::start(&format!("limits: [{rule}]"));
     let upstream = Silent::start();
     let proxy = calling_twice(BUDGET.text()).start(upstream.address(), Some(&gabiond));
@@ -223,7 +223,7 @@ fn two_modules_share_a_user_s_limit() {
             admin_path: "",
         }
     });
-    let query = "domain=edge&descriptor=user=ann";
+    let query = "domain=api&descriptor=user=ann";
     assert_shared(adapters, 100, query, |to| ask(to, "GET /", ANN));
 }
 
@@ -264,7 +264,7 @@ fn the_module_runs_out_of_slots_and_then_of_tokens() {
 #[test]
 fn the_module_s_route_reserves_its_estimate_and_charges_the_cost() {
     let tokens = "{name: tokens, domain: llm, descriptors: [{key: user}], reserve: true";
-    let rules = format!("        - {tokens}, rate: 10000r/d}}\n        domain: edge\n");
+    let rules = format!("        - {tokens}, rate: 10000r/d}}\n        domain: api\n");
     let parts = Parts {
         filters: filters_of(&MODULE.text()).replace("9090", "0") + &rules,
         route: MODULE_ROUTE.text(),

@@ -11,7 +11,7 @@ use super::envoy_site::{Gabiond, whole};
 use super::page::{blocks, example, per_day};
 use super::traffic::{Headers, ask};
 use crate::examples::common::replaced;
-use crate::module::proxy::Proxy;
+use crate::module::proxy::{Backend, Proxy};
 
 blocks! {
     POLICY: "login", "login_account";
@@ -19,6 +19,14 @@ blocks! {
 
 const ANN_RIGHT: Headers = &[("authorization", "Basic YW5uOnNlY3JldA==")];
 const ANN_WRONG: Headers = &[("authorization", "Basic YW5uOndyb25n")];
+/// Wrong passwords for `ann`, `Ann`, `ANN`, `aNn` and ` ann `, at five spellings of the path.
+const SPELLINGS: [(&str, &str); 5] = [
+    ("POST /login", "Basic YW5uOndyb25n"),
+    ("POST /Login", "Basic QW5uOndyb25n"),
+    ("POST /LOGIN/", "Basic QU5OOndyb25n"),
+    ("POST //%6cogin", "Basic YU5uOndyb25n"),
+    ("POST /x/../login;a=b", "Basic IGFubiA6d3Jvbmc="),
+];
 const BOB_RIGHT: Headers = &[("authorization", "Basic Ym9iOnNlY3JldA==")];
 
 /// The stand-in application, and a directory with the files that the configurations name.
@@ -49,6 +57,12 @@ impl Site {
             text = text.replace(file, self.dir.0.join(file).to_str().unwrap());
         }
         text
+    }
+
+    /// The Envoy that calls gabiond, with timeouts that a busy machine does not reach.
+    fn calling_gabiond(&self) -> String {
+        let config = self.config("envoy-gabiond.yaml");
+        replaced(config, &[("10s}", "120s}"), ("4s}", "120s}")])
     }
 }
 
@@ -88,14 +102,44 @@ fn an_account_gets_five_failed_logins_in_the_module() {
     assert_locks_ann(&proxy, || ());
 }
 
+/// Checks that the [`SPELLINGS`] share five failures, where the application answers 401 to all.
+pub(super) fn assert_spellings_share_five(proxy: SocketAddr, mut after_each: impl FnMut()) {
+    let mut guess = |(line, credentials): (&str, &str)| {
+        let headers = [("authorization", credentials), ("x-answer", "401")];
+        let status = ask(proxy, line, &headers).status;
+        after_each();
+        status
+    };
+    assert_eq!(SPELLINGS.map(&mut guess), [401; 5]);
+    assert_eq!(SPELLINGS.map(&mut guess), [429; 5]);
+}
+
+#[test]
+fn spellings_of_the_account_and_the_path_share_five_failures_in_the_module() {
+    let site = Site::start();
+    let backend = Backend::start();
+    let proxy = whole(&site.config("envoy.yaml"), backend.0.address(), None);
+    assert_spellings_share_five(proxy.envoy.listener, || ());
+}
+
+#[test]
+fn spellings_of_the_account_and_the_path_share_five_failures_through_gabiond() {
+    let site = Site::start();
+    let backend = Backend::start();
+    let gabiond = Gabiond::start(&site.config("gabiond.yaml"));
+    let proxy = whole(&site.calling_gabiond(), backend.0.address(), Some(&gabiond));
+    let mut calls = 0;
+    assert_spellings_share_five(proxy.envoy.listener, || {
+        calls += 2;
+        await_calls(&proxy, calls);
+    });
+}
+
 #[test]
 fn an_account_gets_five_failed_logins_through_gabiond() {
     let site = Site::start();
     let gabiond = Gabiond::start(&site.config("gabiond.yaml"));
-    // Longer timeouts, so that a busy machine does not end a stream.
-    let config = site.config("envoy-gabiond.yaml");
-    let config = replaced(config, &[("10s}", "120s}"), ("4s}", "120s}")]);
-    let proxy = whole(&config, site.app, Some(&gabiond));
+    let proxy = whole(&site.calling_gabiond(), site.app, Some(&gabiond));
     let mut calls = 0;
     assert_locks_ann(&proxy, || {
         calls += 2;

@@ -22,11 +22,9 @@ const BALANCER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 const CSRF_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 const RIGHT: &str = "secret";
 const WRONG: &str = "wrong";
-/// A queue's timeout that a busy machine does not reach.
-const PATIENT: &str = "100s";
 
-/// Runs a check against a new proxy, which has this queue timeout and application.
-type WithProxy = fn(&str, SocketAddr, fn(SocketAddr));
+/// Runs a check against a new proxy, in front of this application.
+type WithProxy = fn(SocketAddr, fn(SocketAddr));
 
 /// A submitted form.
 #[derive(Clone, Copy)]
@@ -80,17 +78,17 @@ impl Login<'_> {
     }
 }
 
-fn directory(timeout: &str) -> Scratch {
+fn directory() -> Scratch {
     let dir = Scratch::new();
-    let changes = [("10.0.0.0/8", &*BALANCER.to_string()), ("10s", timeout)];
+    let changes = [("10.0.0.0/8", &*BALANCER.to_string())];
     let policy = per_day(example("login/form.yaml"));
     dir.file("form.yaml", &replaced(policy, &changes));
     dir.file("form.lua", &example("login/form.lua"));
     dir
 }
 
-fn with_envoy(timeout: &str, app: SocketAddr, check: fn(SocketAddr)) {
-    let dir = directory(timeout);
+fn with_envoy(app: SocketAddr, check: fn(SocketAddr)) {
+    let dir = directory();
     let path = |file: &str| dir.0.join(file).display().to_string();
     let changes = [
         ("account.lua", &*path("form.lua")),
@@ -167,8 +165,10 @@ fn assert_checks_five_parallel_guesses(proxy: SocketAddr) {
 }
 
 fn follow(with_proxy: WithProxy, app: SocketAddr) {
-    with_proxy(PATIENT, app, assert_locks_accounts);
-    with_proxy(PATIENT, app, assert_tells_clients_apart);
+    with_proxy(app, assert_locks_accounts);
+    with_proxy(app, assert_tells_clients_apart);
+    with_proxy(app, assert_admits_parallel_logins);
+    with_proxy(app, assert_checks_five_parallel_guesses);
 }
 
 fn follow_with_django(with_proxy: WithProxy) {
@@ -182,8 +182,6 @@ fn follow_with_django(with_proxy: WithProxy) {
     let port = line.trim().rsplit(' ').next().unwrap();
     let app = (Ipv4Addr::LOCALHOST, port.parse().unwrap()).into();
     follow(with_proxy, app);
-    with_proxy(PATIENT, app, assert_admits_parallel_logins);
-    with_proxy("10s", app, assert_checks_five_parallel_guesses);
 }
 
 #[test]
@@ -206,7 +204,7 @@ fn envoy_protects_django() {
 mod lua {
     use super::*;
 
-    fn with_nginx(timeout: &str, app: SocketAddr, check: fn(SocketAddr)) {
+    fn with_nginx(app: SocketAddr, check: fn(SocketAddr)) {
         let lua = std::env::var("GABION_LUA").expect("GABION_LUA: run tools/nginx-module test");
         let installed = |module: &str| format!("{lua}/usr/lib/nginx/modules/{module}");
         let search = format!("http {{ lua_package_path '{lua}/usr/share/lua/5.1/?.lua;;';");
@@ -217,7 +215,7 @@ mod lua {
             ("http {", &search),
         ];
         let text = replaced(NGINX.as_written(), &changes);
-        let nginx = Nginx::start_in(directory(timeout), &text, app);
+        let nginx = Nginx::start_in(directory(), &text, app);
         check(nginx.address);
     }
 

@@ -29,7 +29,7 @@ const ELSEWHERE: &[Block] = &[
     block("reference/envoy", "pipe:"),
     block("reference/envoy", "UpstreamTlsContext"),
     // gabiond's real_proxies.rs, in the suite `proxies`
-    block("forward-auth", "{key: remote_address}"),
+    block("forward-auth", "by: remote_address"),
     block("forward-auth", "client_address"),
     // deploy/traefik_guides_test.py, in the suite `kubernetes`
     block("kubernetes", "forwardAuth:"),

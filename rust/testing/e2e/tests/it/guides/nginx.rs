@@ -18,13 +18,13 @@ use crate::module::proxy::Backend;
 
 blocks! {
     README: "README", "gabion_limit_rule";
+    README_POLICY: "README", "limits:";
     FIRST: "nginx", "listen 8000";
     MEMBER_A: "nginx", "listen 8001";
     PEERS: "nginx", "10.0.0.7";
-    EXACT: "nginx", "pace=exact";
+    EXACT: "nginx", "sign_ups";
     ANONYMOUS: "nginx", "$without_key";
     OUTSIDE: "nginx", "geo $internal";
-    NETWORK: "nginx", "$gabion_client_network";
     TRIAL: "nginx", "dry_run";
     LOCAL: "nginx", "$connection";
     LIMIT_REQ: "migrate-limit-req", "gabion_limit_req_zone";
@@ -119,6 +119,15 @@ fn the_readme_s_second_nginx_denies_an_api_key_that_the_first_has_used_up() {
 }
 
 #[test]
+fn the_readme_s_policy_limits_each_user() {
+    let http = "gabion_rules_file policy.yaml; gabion_bind user $http_x_user;";
+    let http = format!("{ZONE}{http}\nserver {{ gabion_domain api; }}");
+    let (nginx, _backend) = with_policy(&http, "policy.yaml", README_POLICY);
+    assert_must_wait(&exhaust(nginx.address, "GET /", ANN, 100));
+    assert_eq!(ask(nginx.address, "GET /", BOB).status, 200);
+}
+
+#[test]
 fn the_migrated_limit_req_serves_nine_at_once_and_rejects_beyond_its_burst() {
     let (backend, gossip) = (Backend::start(), [(); 2].map(|()| reserve().unwrap()));
     let text = on_loopback(&slowly(LIMIT_REQ), gossip[0], gossip);
@@ -180,7 +189,6 @@ fn the_recipes_by_address_limit_each_address() {
         (EXACT, "POST /sign-up", 5),
         (ANONYMOUS, "GET /", 20),
         (OUTSIDE, "GET /", 20),
-        (NETWORK, "GET /", 100),
     ] {
         println!("{block:?}");
         let (nginx, _backend) = recipe(&block.text());
@@ -366,6 +374,12 @@ fn an_account_gets_five_failed_logins() {
         let wrong = [("authorization", account), ("x-answer", "401")];
         assert_eq!(exhaust(nginx.address, "POST /login", &wrong, 5).status, 429);
     }
+}
+
+#[test]
+fn spellings_of_the_account_and_the_path_share_five_failures() {
+    let (nginx, _backend) = with_policy(&LOGIN.text(), "login.yaml", LOGIN_POLICY);
+    super::login::assert_spellings_share_five(nginx.address, || ());
 }
 
 /// A wrong password for the account `ann`.

@@ -9,7 +9,7 @@ use gabion_envoy_e2e::doors::wire;
 use gabion_testkit::http::{get_json, post};
 use gabion_testkit::process::Process;
 use gabion_testkit::raw::Connection;
-use gabion_testkit::wait::{block_on, wait_for};
+use gabion_testkit::wait::{avoid_midnight, block_on, wait_for};
 use gabion_testkit::{Scratch, source_root};
 
 use super::envoy::module;
@@ -27,8 +27,7 @@ blocks! {
     GABIOND: "plans", "9090\nrules_file";
     MODULE: "plans", "bind: {customer";
     NGINX: "plans", "gabion_attr_plan";
-    BEHIND_A_ZONE: "plans", "gabion_after_access";
-    MIGRATED_QUOTA: "migrate-limit-req", "gabion_after_access";
+    MIGRATED_QUOTA: "migrate-limit-req", "zone=quotas";
     BLOCK_LIST: "bans", "blocked.txt";
 }
 
@@ -192,23 +191,22 @@ fn a_quota_counts_only_the_calls_that_a_zone_lets_through() {
     let backend = Backend::start();
     let zone = "gabion_limit_req_zone $binary_remote_addr zone=per_ip:10m rate=10r/s;";
     let migrated = replaced(MIGRATED_QUOTA.as_written(), &[("delay=8", "nodelay")]);
-    for http in [BEHIND_A_ZONE.as_written(), format!("{zone}\n{migrated}")] {
-        let dir = Scratch::new();
-        dir.file("plans.csv", &LIST.text());
-        dir.file("policy.yaml", &TWO_PLANS.text());
-        let http = replaced(http, &[("rate=10r/s", "rate=1r/m")]);
-        let nginx = Nginx::start_in(dir, &http, backend.0.address());
-        let ask = |from: u8| {
-            let from = Ipv4Addr::new(127, 0, 0, from);
-            wire::ask_from(from, nginx.address, "GET /", &[("x-customer", "acme")]).unwrap()
-        };
-        let statuses = Vec::from_iter((0..30).map(|_| ask(1).status));
-        let served = statuses.iter().filter(|status| **status == 200).count();
-        assert!(served >= 21 && statuses.contains(&503), "{statuses:?}");
-        let remaining = ask(2).number("x-ratelimit-remaining");
-        assert_eq!(remaining, 1_000 - served as u64 - 1);
-        assert!(!nginx.process.log().contains("config_warning"));
-    }
+    let http = replaced(
+        format!("{zone}\n{migrated}"),
+        &[("rate=10r/s", "rate=1r/m")],
+    );
+    avoid_midnight(120);
+    let nginx = Nginx::start(&http, backend.0.address());
+    let ask = |from: u8| {
+        let from = Ipv4Addr::new(127, 0, 0, from);
+        wire::ask_from(from, nginx.address, "GET /", &[("x-customer", "acme")]).unwrap()
+    };
+    let statuses = Vec::from_iter((0..30).map(|_| ask(1).status));
+    let served = statuses.iter().filter(|status| **status == 200).count();
+    assert!(served >= 21 && statuses.contains(&503), "{statuses:?}");
+    let remaining = ask(2).number("x-ratelimit-remaining");
+    assert_eq!(remaining, 1_000 - served as u64 - 1);
+    assert!(!nginx.process.log().contains("config_warning"));
 }
 
 #[test]
