@@ -68,7 +68,7 @@ impl AddressForm {
     }
 
     /// What is hashed in place of `value`, if anything.
-    fn counted(self, value: &[u8]) -> Option<Replacement> {
+    pub(crate) fn counted(self, value: &[u8]) -> Option<Replacement> {
         if self == AddressForm::Whole || value.get(4) != Some(&b':') {
             return None;
         }

@@ -12,6 +12,7 @@ use std::hash::Hasher;
 
 use siphasher::sip128::{Hasher128, SipHasher24};
 
+use crate::address_keys::AddressForm;
 use crate::canonical::Sorted;
 use crate::control::Share;
 use crate::identity::{CounterIdentity, flag_identity};
@@ -116,6 +117,9 @@ impl Share {
 /// is the same for every rule and on every member of a cluster.
 // spec: ord-9
 pub(crate) fn flag_key(hasher: &KeyHasher, flag: &str, value: &[u8]) -> Key {
+    // All addresses of one subscriber fall on the same side of a percentage.
+    let network = AddressForm::Text.counted(value);
+    let value = network.as_deref().unwrap_or(value);
     hasher.key(&flag_identity(flag), &[(b"", value)], 0)
 }
 

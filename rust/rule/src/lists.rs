@@ -5,6 +5,9 @@
 //! provided that there are at least `min_keys`, and marks them as *partial*. If a key is listed
 //! with two values, the first row counts as valid.
 //!
+//! A *file* that gives no entries, and has no saved copy, fails a check, a reload, and the start of
+//! gabiond or the library. Only a proxy starts without it, because a proxy must serve.
+//!
 //! Without any entries, the attribute is unreadable rather than absent, and the lookup is
 //! *awaited*. Rules then fail open:
 //!

@@ -79,6 +79,21 @@ limits: [{{name: r, by: client, rate: 1r/s, except_if: [{{client: ['2001:db8::1'
 }
 
 #[test]
+fn a_flag_selects_all_addresses_of_a_subscriber_or_none() {
+    let table = table(
+        "flags: {trial: {default: 50%, by: peer}}
+limits: [{name: r, by: peer, rate: 1r/s, if_flag: trial}]",
+    );
+    let selected = |network| {
+        let peers = (1..=20).map(|host| format!("2001:db8:{network}::{host}"));
+        let applies = |peer: &String| key(&table, &[("peer", peer)]).is_some();
+        peers.filter(applies).count()
+    };
+    let counts = std::collections::BTreeSet::from_iter((1..=20).map(selected));
+    assert_eq!(counts, [0, 20].into());
+}
+
+#[test]
 fn the_former_key_is_the_hash_of_the_whole_text_or_of_the_bytes() {
     let hasher = KeyHasher::new(HASHER_SECRET);
     let subscriber: Ipv6Addr = "2001:db8::1".parse().unwrap();
