@@ -1,6 +1,7 @@
 //! Warnings about a configuration that nginx accepts, but that does not do what its author meant.
 //!
-//! The lints read an [`outline`], return their warnings as text, and change no decision.
+//! The lints read an [`outline`], return their warnings as text, and change no decision. Only
+//! [`mistakes`] can refuse a configuration, where its text proves the mistake.
 //! spec: pol-25
 //!
 //! In the names below, *ours* is a directive with the prefix `gabion_`, and *theirs* is nginx's

@@ -24,6 +24,7 @@ use crate::config::cost::is_upstream_header;
 use crate::config::error::ConfError;
 use crate::config::lint::bypass::never_reached;
 use crate::config::lint::neighbours::Neighbours;
+use crate::config::lint::outline::Directive;
 use crate::config::lint::timing::Inputs;
 use crate::config::lint::{
     http3, misplaced_limits, missed_prefixes, shared_bans, unshareable_keys, unused_rules_file,
@@ -137,7 +138,7 @@ impl Draft {
             return Ok(());
         }
         self.settings.check_zones()?;
-        let outline = self.outline.get_or_insert_with(|| lint::outline(cf));
+        let outline = read_once(&mut self.outline, cf)?;
         self.inputs.get_or_insert_with(|| Inputs::new(outline));
         self.neighbours = Neighbours::of(outline);
         self.settings.addresses = Addresses::of(outline);
@@ -284,7 +285,7 @@ impl Draft {
     ) -> Result<Retention, ConfError> {
         self.settings.default_state_file = Some(super::state_file::by_default(cf));
         self.settings.finish()?;
-        let outline = self.outline.get_or_insert_with(|| lint::outline(cf));
+        let outline = read_once(&mut self.outline, cf)?;
         let mut warnings = http3::unfit_keys(outline, catalog);
         if self.settings.gossip_bind().is_some() {
             warnings.extend(unshareable_keys(outline, catalog, &self.settings));
@@ -300,6 +301,7 @@ impl Draft {
         self.warn(shared_bans(catalog));
         // The policy's lists of networks must know which proxies realip trusts.
         block_lists::trust(&catalog.table, &self.settings.addresses.trusted);
+        lookups::check(cf, &catalog.table, previous)?;
         self.warn(lookups::test(&catalog.table));
         self.warn(unused_rules_file(&self.settings));
         let settings = &mut self.settings;
@@ -429,6 +431,17 @@ impl Draft {
             is_local: self.settings.is_local(&bound.rule.name, bound.zone),
             body: denial.and_then(|denial| Some(Body::literal(denial.body.as_deref()?, kind))),
         }
+    }
+}
+
+/// The outline of the configuration, which is read and checked at its first use.
+fn read_once<'o>(
+    outline: &'o mut Option<Vec<Directive>>,
+    cf: &Conf<'_>,
+) -> Result<&'o [Directive], ConfError> {
+    match outline {
+        Some(outline) => Ok(outline),
+        None => Ok(outline.insert(lint::outline(cf)?)),
     }
 }
 

@@ -6,6 +6,7 @@ use std::fs;
 
 use super::log;
 use super::parser::Conf;
+use crate::config::error::ConfError;
 use crate::config::lint::dry_run::misplaced_dry_runs;
 use crate::config::lint::idle::limits_around_endpoints;
 use crate::config::lint::locations::Pattern;
@@ -74,16 +75,17 @@ pub(super) fn compile(pattern: &str, ignores_case: bool) -> Option<Pattern> {
     Some(Box::new(move |path| regex.matches(path)))
 }
 
-/// Reads the configuration again, and logs the mistakes that its text alone shows.
-pub(super) fn outline(cf: &Conf<'_>) -> Vec<Directive> {
+/// Reads the configuration again, and reports the mistakes that its text alone shows. The error is
+/// the first mistake that is proven.
+pub(super) fn outline(cf: &Conf<'_>) -> Result<Vec<Directive>, ConfError> {
     let outline = read(cf);
-    let mut warnings = misread_templates(&outline);
+    let mut warnings = misread_templates(&outline)?;
     warnings.extend(misplaced_dry_runs(&outline));
     warnings.extend(limits_around_endpoints(&outline));
     for warning in warnings {
         log::say(log::WARN, &warning, "config_warning");
     }
-    outline
+    Ok(outline)
 }
 
 /// Parses the main file and everything that it includes.

@@ -1,11 +1,14 @@
-//! Warnings about keys, conditions and costs that nginx reads differently from their author: it has
-//! no operators, ends a name at a dash, and takes a name without `$` for text.
+//! Finds keys, conditions and costs that nginx reads differently from their author: it has no
+//! operators, ends a name at a dash, and takes a name without `$` for text.
 //!
 //! ```text
 //! key:$http_x-api-key     reads $http_x, followed by the text "-api-key"
 //! except_if=$a=1          is never empty, so it is always true
 //! cost=$size*2            is never a number
 //! ```
+//!
+//! A mistake is an error if the template alone proves it. A conclusion from a variable's values is
+//! a warning, since the outline omits some of them, and a script can assign others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +17,7 @@ use gabion_rule::cost;
 use super::outline::Directive;
 use super::{Definitions, flatten};
 use crate::config::cost::{MEASURES, UPSTREAM, is_among};
+use crate::config::error::ConfError;
 use crate::config::words::template::{Template, Variable, is_in_name};
 use crate::config::words::variables;
 use crate::request::truth::is_true;
@@ -37,6 +41,8 @@ const ALWAYS_TEXT: [&str; 16] = [
     "ssl_client_verify",
     "uri",
 ];
+/// Those of them that are empty without a server's name or without TLS, which a condition may test.
+const SOMETIMES_EMPTY: [&str; 2] = ["host", "ssl_client_verify"];
 /// Other variables that often make a key. A name that ends in `_` is a prefix.
 const USUAL_KEYS: [&str; 13] = [
     "arg_",
@@ -61,9 +67,52 @@ const HEADERS: [&str; 5] = [
     "upstream_http_",
     "upstream_trailer_",
 ];
+/// The headers of one word that make a key, and start the name of no other usual header.
+const WHOLE_HEADERS: [&str; 6] = [
+    "authorization",
+    "cookie",
+    "forwarded",
+    "host",
+    "origin",
+    "referer",
+];
 /// The prefixes of variables that name a cookie or an argument exactly. nginx does not map `_` to
 /// `-` there, so a name such as `api-key` cannot be written.
 const EXACT_NAMES: [&str; 3] = ["arg_", "cookie_", "upstream_cookie_"];
+
+/// What is wrong with a template, and the remedy.
+enum Problem {
+    /// The template cannot do what it says, so the configuration is refused.
+    Proven(String),
+    /// Its author may mean it, so it is only a warning.
+    Likely(String),
+}
+
+impl Problem {
+    fn new(is_proven: bool, text: String) -> Problem {
+        if is_proven {
+            Problem::Proven(text)
+        } else {
+            Problem::Likely(text)
+        }
+    }
+
+    /// The warning or the error about a word of `directive`, written in its statement `holder`.
+    fn report(
+        self,
+        directive: &Directive,
+        holder: &Directive,
+        word: &str,
+    ) -> Result<String, ConfError> {
+        match self {
+            Problem::Likely(text) => Ok(warning(holder, word, &text)),
+            Problem::Proven(text) => {
+                let why = format!("at {}, it {text}", holder.place);
+                Err(ConfError::new(&directive.words[0], word, why))
+            }
+        }
+    }
+}
 
 /// What a directive does with a template.
 #[derive(Clone, Copy, PartialEq)]
@@ -150,7 +199,10 @@ fn warning(directive: &Directive, word: &str, problem: &str) -> String {
 }
 
 /// Why a variable is not the header, cookie or argument that its text seems to name.
-fn cut_name(variable: &Variable<'_>) -> Option<String> {
+///
+/// `is_own` says that the template is a limit's own. In a variable's definition, the text after an
+/// argument or a cookie may tell keys apart, as in `$arg_user-read`.
+fn cut_name(variable: &Variable<'_>, is_own: bool) -> Option<Problem> {
     let Variable { name, after, .. } = *variable;
     let mut chars = after.chars();
     let separator = chars.next()?;
@@ -160,19 +212,25 @@ fn cut_name(variable: &Variable<'_>) -> Option<String> {
         return None;
     }
     let lower_case = name.to_ascii_lowercase();
-    let remedy = if separator == '-' && is_among(&lower_case, &HEADERS) {
+    let mut prefixes = HEADERS.iter().chain(&EXACT_NAMES);
+    let stem = prefixes.find_map(|prefix| lower_case.strip_prefix(prefix))?;
+    let is_header = is_among(&lower_case, &HEADERS);
+    // In `$http_x_user-login` and `$http_host-api`, the name may well end at the dash.
+    let may_be_whole = stem.contains('_') || (is_header && WHOLE_HEADERS.contains(&stem));
+    let remedy = if separator == '-' && is_header {
         let end = after.find(|c| !is_in_name(c) && c != '-');
         let rest = after[..end.unwrap_or(after.len())].trim_end_matches('-');
         format!("write ${name}{}", rest.replace('-', "_"))
-    } else if "-.[".contains(separator) && is_among(&lower_case, &EXACT_NAMES) {
+    } else if "-.[".contains(separator) && !is_header {
         "take the value from $http_cookie or $args with a map".to_owned()
     } else {
         return None;
     };
-    Some(format!(
+    let text = format!(
         "reads ${name}, since a variable's name ends at \"{separator}\"; {remedy}, or write \
          ${{{name}}} if the rest is text"
-    ))
+    );
+    Some(Problem::new(!may_be_whole && (is_header || is_own), text))
 }
 
 fn is_usual_variable(name: &str) -> bool {
@@ -245,14 +303,14 @@ impl<'d> Defined<'d> {
     }
 
     /// Why a condition is always true, if it is.
-    fn condition_problem(&self, template: &Template<'_>) -> Option<String> {
+    fn condition_problem(&self, template: &Template<'_>) -> Option<Problem> {
         // What is left with all variables empty is constant text, which every request has.
         let text = template.with_values("");
         if is_true(text.as_bytes()) {
-            return Some(format!(
+            return Some(Problem::Proven(format!(
                 "is always true, since \"{text}\" is text and no operator; compare, negate or \
                  combine in a map, and name its variable"
-            ));
+            )));
         }
         // In `$a$b`, two maps with the false default `0` give `00`, which is true.
         let defaults = template.variables.iter().filter_map(|variable| {
@@ -261,18 +319,26 @@ impl<'d> Defined<'d> {
         });
         let joined = String::from_iter(defaults);
         if is_true(joined.as_bytes()) {
-            return Some(format!(
+            return Some(Problem::Likely(format!(
                 "joins false values into \"{joined}\", which is true; combine them in a map"
-            ));
+            )));
         }
         let name = template.only_variable()?;
-        if !is_among(&name, &ALWAYS_TEXT) && !self.is_never_false(&name) {
+        let is_text = self.is_always_text(&name);
+        if !is_text && !self.is_never_false(&name) {
             return None;
         }
-        Some(format!(
-            "is always true, since ${name} is never empty, 0, false, off or no; map its \
-                 values to 1 and 0"
-        ))
+        let text = format!(
+            "is always true, since ${name} is never empty, 0, false, off or no; map its values to \
+             1 and 0"
+        );
+        let is_proven = is_text && !is_among(&name, &SOMETIMES_EMPTY);
+        Some(Problem::new(is_proven, text))
+    }
+
+    /// `stream` lacks most of those variables, so a configuration can define its own there.
+    fn is_always_text(&self, name: &str) -> bool {
+        is_among(name, &ALWAYS_TEXT) && self.of(name).is_empty()
     }
 
     /// Whether a `map`, `geo` or `split_clients` chooses between constants that are all true.
@@ -291,55 +357,58 @@ impl<'d> Defined<'d> {
     }
 
     /// Why a cost is not always a number, if that can be seen.
-    fn cost_problem(&self, template: &Template<'_>) -> Option<String> {
+    fn cost_problem(&self, template: &Template<'_>) -> Option<Problem> {
         // If it is no number even when every variable is 1, the constant text spoils it.
         if cost::parse(template.with_values("1").as_bytes()).is_none() {
             let problem = "is never a number, since nginx does no arithmetic; compute the cost \
                            in a map or in the upstream";
-            return Some(problem.to_owned());
+            return Some(Problem::Proven(problem.to_owned()));
         }
         let name = template.only_variable()?;
-        if is_among(&name, &ALWAYS_TEXT) {
-            return Some(format!("is never a number; map ${name} to one"));
+        if self.is_always_text(&name) {
+            let problem = format!("is never a number; map ${name} to one");
+            return Some(Problem::Proven(problem));
         }
         let (entry, value) = self.only(&name)?.values().find(|(_, value)| {
             let sample = Template::new(value).with_values("1");
             // An empty value or `-` is not reported, since it is no misspelt number.
             !matches!(*value, "" | "-") && cost::parse(sample.as_bytes()).is_none()
         })?;
-        Some(format!(
+        Some(Problem::Likely(format!(
             "can be \"{value}\", which is no number; write digits at {}",
             entry.place
-        ))
+        )))
     }
 
-    fn problem(&self, used: &Use<'_>) -> Option<String> {
+    /// A cut name comes first, since it is the cause of the other problems.
+    fn problems(&self, used: &Use<'_>) -> Vec<Problem> {
         let template = Template::new(used.text);
-        if let Some(problem) = template.variables.iter().find_map(cut_name) {
-            return Some(problem);
-        }
-        match used.role {
-            Role::Key => self.forgotten_dollar(used.text),
+        let variables = template.variables.iter();
+        let mut problems = Vec::from_iter(variables.filter_map(|one| cut_name(one, true)));
+        problems.extend(match used.role {
+            Role::Key => self.forgotten_dollar(used.text).map(Problem::Likely),
             Role::Condition => self.condition_problem(&template),
             Role::Cost => self.cost_problem(&template),
-        }
+        });
+        problems
     }
 }
 
-/// Warnings about the templates in the definition of a variable.
-fn in_definition(directive: &Directive) -> Vec<String> {
+/// Checks the templates in the definition of a variable, and returns the warnings.
+fn in_definition(directive: &Directive) -> Result<Vec<String>, ConfError> {
     let source = definition(directive).map(|(_, source)| (directive, source));
     let mut warnings = Vec::new();
     for (holder, text) in source.into_iter().chain(directive.values()) {
         // Words such as `host` and `request` are ordinary values.
-        let problem = if text.contains('_') && is_usual_variable(text) {
-            Some(lacks_dollar(text))
-        } else {
-            Template::new(text).variables.iter().find_map(cut_name)
-        };
-        warnings.extend(problem.map(|problem| warning(holder, text, &problem)));
+        if text.contains('_') && is_usual_variable(text) {
+            warnings.push(warning(holder, text, &lacks_dollar(text)));
+        }
+        let variables = Template::new(text).variables;
+        for problem in variables.iter().filter_map(|one| cut_name(one, false)) {
+            warnings.push(problem.report(directive, holder, text)?);
+        }
     }
-    warnings
+    Ok(warnings)
 }
 
 /// The `set` directives that run before any upstream has answered. Named and internal locations are
@@ -389,8 +458,8 @@ fn copied_too_early(
     warnings
 }
 
-/// Warnings about the templates of all limits, and about the variables that they read.
-pub(crate) fn misread_templates(outline: &[Directive]) -> BTreeSet<String> {
+/// Checks the templates of all limits and the variables that they read, and returns the warnings.
+pub(crate) fn misread_templates(outline: &[Directive]) -> Result<BTreeSet<String>, ConfError> {
     let defined = Defined::new(outline);
     let mut warnings = BTreeSet::new();
     let mut read = Vec::new();
@@ -400,8 +469,8 @@ pub(crate) fn misread_templates(outline: &[Directive]) -> BTreeSet<String> {
         let charges_late =
             words.any(|word| word == "charge=response" || word.starts_with("reserve="));
         for used in uses(directive) {
-            if let Some(problem) = defined.problem(&used) {
-                warnings.insert(warning(directive, used.word, &problem));
+            for problem in defined.problems(&used) {
+                warnings.insert(problem.report(directive, directive, used.word)?);
             }
             read.extend(variables(used.text));
             // A rule from the rules file may use any attribute of `gabion_bind` as its late cost.
@@ -411,7 +480,9 @@ pub(crate) fn misread_templates(outline: &[Directive]) -> BTreeSet<String> {
             }
         }
     }
-    warnings.extend(defined.behind(read).into_iter().flat_map(in_definition));
+    for directive in defined.behind(read) {
+        warnings.extend(in_definition(directive)?);
+    }
     warnings.extend(copied_too_early(outline, &defined, late_costs));
-    warnings
+    Ok(warnings)
 }

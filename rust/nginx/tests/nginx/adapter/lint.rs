@@ -1,4 +1,5 @@
-//! The warnings of `nginx -t` about keys that cannot be shared, and about missing prefixes.
+//! What `nginx -t` reports or refuses: misread templates, keys that cannot be shared, and missing
+//! prefixes.
 
 mod misplaced;
 
@@ -168,7 +169,7 @@ fn a_variable_that_has_no_value_yet_is_reported() {
     check("$remote_addr cost=$user", "", "add reserve=");
     check("$remote_addr cost=$user reserve=1", "", "");
     check("$remote_addr cost=$user charge=response", "", "");
-    check("$plan", "auth_request /b;", "add gabion_after_access r");
+    check("$plan", "auth_request /b;", "");
     check("$plan", "auth_request /b; gabion_after_access r;", "");
 }
 
@@ -243,15 +244,31 @@ fn expect_in(directives: &str, part: &str) {
     }
 }
 
+/// Expects that `nginx -t` refuses these directives, and names their line.
+#[track_caller]
+fn expect_error(directives: &str, part: &str) {
+    let http = format!("{directives}\n{MAPS} gabion_limit_zone zone=z:1m;");
+    let (accepted, printed) = crate::common::server::check(&http);
+    let is_error = |line: &str| {
+        line.contains("[emerg]") && line.contains("nginx.conf:11, it ") && line.contains(part)
+    };
+    assert!(!accepted && printed.lines().any(is_error), "{printed}");
+}
+
+/// A rule with these further words, in a server with the directives `others`.
+fn rule_with(words: &str, others: &str) -> String {
+    format!(
+        "gabion_limit_rule r $remote_addr rate=9r/s {words}; server {{ gabion_limit r; {others} }}"
+    )
+}
+
 #[track_caller]
 fn expect_of_rule(words: &str, others: &str, part: &str) {
-    let rule = format!("gabion_limit_rule r $remote_addr rate=9r/s {words};");
-    let server = format!("server {{ gabion_limit r; {others} }}");
-    expect_in(&format!("{rule} {server}"), part);
+    expect_in(&rule_with(words, others), part);
 }
 
 #[test]
-fn a_condition_that_is_always_true_is_reported() {
+fn a_condition_that_is_always_true_is_refused() {
     for (condition, part) in [
         ("$remote_addr=10.0.0.1", "\"=10.0.0.1\" is text"),
         ("$request_method!=GET", "\"!=GET\" is text"),
@@ -260,11 +277,23 @@ fn a_condition_that_is_always_true_is_reported() {
         ("!$office", "\"!\" is text"),
         ("$uri~^/api", "\"~^/api\" is text"),
         ("\"$office\"", "is always true"),
-        ("$office$is_static", "joins false values into \"00\""),
         ("$request_method", "$request_method is never empty"),
+        ("$http_x-trusted", "write $http_x_trusted"),
+        ("$http_x_is-trusted", "\"-trusted\" is text"),
+    ] {
+        for option in ["only_if", "except_if"] {
+            expect_error(&rule_with(&format!("{option}={condition}"), ""), part);
+        }
+    }
+}
+
+#[test]
+fn a_condition_that_only_seems_always_true_is_a_warning() {
+    for (condition, part) in [
+        ("$office$is_static", "joins false values into \"00\""),
         ("$kind", "$kind is never empty"),
         ("$side", "$side is never empty"),
-        ("$http_x-trusted", "write $http_x_trusted"),
+        ("$host", "$host is never empty"),
         ("$office", ""),
         ("${is_write}", ""),
         ("$http_a$http_b", ""),
@@ -277,23 +306,27 @@ fn a_condition_that_is_always_true_is_reported() {
 }
 
 #[test]
-fn a_name_that_nginx_cuts_short_is_reported() {
-    for (key, part) in [
-        ("$http_x-api-key", "write $http_x_api_key,"),
-        ("$host:$HTTP_X-User", "reads $HTTP_X,"),
-        ("$cookie_connect.sid", "from $http_cookie or $args"),
-        ("$arg_user-id", "reads $arg_user,"),
-        ("${http_x}-user", ""),
-        ("$http_a-$http_b", ""),
-        ("$remote_addr-api", ""),
+fn a_name_that_nginx_cuts_short_is_refused_unless_it_may_be_whole() {
+    type Expect = fn(&str, &str);
+    let error: Expect = expect_error;
+    let loads: Expect = expect_in;
+    for (key, in_limit, in_definition, part) in [
+        ("$http_x-api-key", error, error, "write $http_x_api_key,"),
+        ("$host:$HTTP_X-User", error, error, "reads $HTTP_X,"),
+        ("$cookie_connect.sid", error, loads, "from $http_cookie"),
+        ("$arg_user-id", error, loads, "reads $arg_user,"),
+        ("$http_x_user-login", loads, loads, "reads $http_x_user,"),
+        ("$http_host-api", loads, loads, "reads $http_host,"),
+        ("${http_x}-user", loads, loads, ""),
+        ("$http_a-$http_b", loads, loads, ""),
+        ("$remote_addr-api", loads, loads, ""),
     ] {
-        expect_of_rule(&format!("k:{key}"), "", part);
-        expect_of_rule("k:$own", &format!("set $own {key};"), part);
-        let zone = format!("gabion_limit_conn_zone {key} zone=c:1m;");
-        expect_in(&zone, part);
+        in_limit(&rule_with(&format!("k:{key}"), ""), part);
+        in_limit(&format!("gabion_limit_conn_zone {key} zone=c:1m;"), part);
+        in_definition(&rule_with("k:$own", &format!("set $own {key};")), part);
         let zone = "gabion_limit_req_zone $own zone=q:1m rate=1r/s;";
-        expect_in(&format!("{zone} map {key} $own {{ a b; }}"), part);
-        expect_in(&format!("{zone} map $uri $own {{ a {key}; }}"), part);
+        in_definition(&format!("{zone} map {key} $own {{ a b; }}"), part);
+        in_definition(&format!("{zone} map $uri $own {{ a {key}; }}"), part);
     }
     // No limit reads this one.
     expect_in("map $http_x-user $own { a b; }", "");
@@ -327,13 +360,21 @@ fn a_forgotten_dollar_sign_is_reported() {
 }
 
 #[test]
-fn a_cost_that_is_no_number_or_is_read_too_early_is_reported() {
+fn a_cost_that_is_never_a_number_is_refused() {
+    for (words, part) in [
+        ("cost=$arg_n*2", "does no arithmetic"),
+        ("reserve=$arg_a+$arg_b", "does no arithmetic"),
+        ("cost=$request_method", "is never a number"),
+    ] {
+        expect_error(&rule_with(words, ""), part);
+    }
+}
+
+#[test]
+fn a_cost_that_may_be_no_number_or_is_read_too_early_is_reported() {
     let late = "cost=$own charge=response";
     let copy = "set $own $upstream_http_x_tokens;";
     for (words, others, part) in [
-        ("cost=$arg_n*2", "", "does no arithmetic"),
-        ("reserve=$arg_a+$arg_b", "", "does no arithmetic"),
-        ("cost=$request_method", "", "is never a number"),
         ("cost=$kilo", "", "can be \"2k\""),
         ("cost=$request_length", "", "counts only the header"),
         ("reserve=$request_length", "", "counts only the header"),

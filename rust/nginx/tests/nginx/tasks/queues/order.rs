@@ -139,16 +139,11 @@ fn a_slot_that_is_held_through_a_later_wait_and_a_misspelt_tenant_are_reported()
     let zones =
         "gabion_limit_conn_zone $uri zone=c:1m; gabion_limit_req_zone $uri zone=q:1m rate=1r/s;";
     let late = "gabion_limit_conn c 2; gabion_limit_req zone=q burst=5; gabion_after_access q";
-    for (limits, warning) in [
-        (late, "add c to gabion_after_access"),
-        (
-            "gabion_limit_conn c 2 queue=5 queue_fair_by=$http_x-tenant",
-            "write $http_x_tenant",
-        ),
-    ] {
-        let (accepted, printed) = check(&site(zones, &format!("location / {{ {limits}; }}")));
-        assert!(accepted && printed.contains(warning), "{printed}");
-    }
+    let (accepted, printed) = check(&site(zones, &format!("location / {{ {late}; }}")));
+    assert!(accepted, "{printed}");
+    printed.assert_contains("add c to gabion_after_access");
+    let misspelt = "location / { gabion_limit_conn c 2 queue=5 queue_fair_by=$http_x-tenant; }";
+    refused(&site(zones, misspelt), "write $http_x_tenant");
     let (_, printed) = check(&site(zones, &format!("location / {{ {late} c; }}")));
     assert!(!printed.contains("holds its slot"), "{printed}");
 }
