@@ -455,8 +455,8 @@ fn bind_all(settings: &Settings, notices: &mut Vec<String>) -> Result<Vec<Bound>
     Ok(rules)
 }
 
-/// Whether only a `gabion_domain` can apply a rule of the file. Any other rule without `match` takes
-/// its key from variables, and applies where `gabion_limit` names it.
+/// Whether only a `gabion_domain` can apply a rule of the file. Any other rule without `match`
+/// takes its key from variables, and applies where `gabion_limit` names it.
 fn is_only_in_domain(rule: &Rule, words: Option<&RuleWords>, settings: &Settings) -> bool {
     let named = &settings.named;
     let reads_variables = words.is_some_and(|words| check_request_rule(words).is_err());

@@ -16,6 +16,7 @@
 mod admin;
 mod background;
 mod body;
+mod body_room;
 mod build;
 mod conf;
 mod context;

@@ -18,9 +18,10 @@
 //! of this module, and its `limit_conn` after the queues.
 //!
 //! Usually the first handler decides the rules and `gabion_limit_req`, and the second the caps.
-//! If a cap then rejects the request, only [quotas](super::rejections) get their charge back. Where that order would
-//! delay a request with a slot, or charge it before a queue, the rules are *postponed*: the first
-//! handler only previews them and decides those with `delay`, and the second decides the rest.
+//! If a cap then rejects the request, only [quotas](super::rejections) get their charge back. Where
+//! that order would delay a request with a slot, or charge it before a queue, the rules are
+//! *postponed*: the first handler only previews them and decides those with `delay`, and the second
+//! decides the rest.
 //!
 //! Two cases still make a request wait with a slot, and `resolve` warns about both. If a cap and a
 //! rule both have a queue, the request waits for the cap first and keeps its slot. And a request

@@ -251,6 +251,9 @@ pub(super) fn install(cf: &mut Conf<'_>) -> Option<()> {
     if charges_late {
         cf.phase(PRECONTENT, &[content_marker])?;
     }
+    if undoes_rejections {
+        cf.phase(PRECONTENT, &[rejections::precontent_handler])?;
+    }
     if cf.draft().defers_limits {
         // Added last, so they run before `try_files` and `mirror`.
         if has_second {

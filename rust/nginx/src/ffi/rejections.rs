@@ -4,8 +4,9 @@
 //! redirect can lead to a further limiter, so the rejection is known only after the charge. The
 //! quotas are then refunded, and the rules that charge after the response charge nothing.
 //!
-//! A request that an upstream or an access check has answered keeps its charges. Otherwise a client
-//! that floods an error page could guess passwords for free.
+//! A request that an upstream has answered or an access check has refused keeps its charges.
+//! Otherwise a client could guess passwords for free, by flooding the error page of a wrong
+//! password, or through the `auth_basic` that the error page of a rejection inherits.
 // defines: que-20
 
 use gabion_pipeline::Batch;
@@ -18,11 +19,7 @@ use super::phase::guarded;
 use super::request::Request;
 use super::subject::Subject;
 use crate::config::catalog::Catalog;
-use crate::request::evaluate::{Refundable, RequestContext as _, is_quota};
-
-/// nginx's `NGX_HTTP_LIMIT_REQ_REJECTED`, and its `LIMIT_CONN_REJECTED` in `http` and `stream`.
-pub(super) const LIMIT_REQ_REJECTED: u32 = 3;
-pub(super) const LIMIT_CONN_REJECTED: u32 = 2;
+use crate::request::evaluate::{Access, Refundable, RequestContext as _, State, is_quota};
 
 /// Whether a configuration has both a limiter, and a rule that its rejections must not charge.
 pub(super) fn are_possible(draft: &Draft, catalog: &Catalog) -> bool {
@@ -50,13 +47,20 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
     }
 }
 
+fn is_rejected<'r>(r: impl Subject<'r>, state: &State<'_>) -> bool {
+    state.is_rejected_by_zone() || r.is_rejected_by_nginx()
+}
+
 /// Undoes the charges of a request that a limiter has rejected. It may be called repeatedly.
 pub(super) fn settle<'r, R: Subject<'r>>(r: R) {
+    // A limiter can also reject a subrequest, while the client's request is served.
+    if !r.has_error_status() {
+        return;
+    }
     let Some(state) = r.pool().state() else {
         return;
     };
-    // A limiter can also reject a subrequest, while the client's request is served.
-    if !r.has_error_status() || !(r.is_rejected_by_nginx() || state.is_rejected_by_zone()) {
+    if state.access.get() == Access::PendingAfterRejection || !is_rejected(r, state) {
         return;
     }
     guarded(r, false, |context| {
@@ -73,17 +77,39 @@ pub(super) fn settle<'r, R: Subject<'r>>(r: R) {
     });
 }
 
-/// Runs in each location before its limiters.
+/// Runs in each location before its limiters. A request has a state here only after a redirect.
 pub(super) extern "C" fn preaccess_handler(r: Request<'_>) -> ngx_int_t {
-    // Only a redirect brings a request here with an error page or an upstream.
-    if r.is_main()
-        && (r.get().error_page() != 0 || r.get().err_status != 0 || r.has_upstream())
-        && let Some(state) = r.state()
-        && !r.is_rejected_by_nginx()
-        && !state.is_rejected_by_zone()
-    {
+    if !r.is_main() {
+        return code::DECLINED;
+    }
+    let Some(state) = r.state() else {
+        return code::DECLINED;
+    };
+    let is_rejected = is_rejected(r, state);
+    let was_answered = match state.access.get() {
+        Access::Passed => !is_rejected && (r.get().err_status != 0 || r.has_upstream()),
+        // Only a limiter, a rule or an access check can have ended the previous location so early.
+        Access::Pending => !is_rejected,
+        Access::PendingAfterRejection => true,
+    };
+    if was_answered {
         state.refundable.set(None);
         state.was_answered.set(true);
+    }
+    state.access.set(if is_rejected {
+        Access::PendingAfterRejection
+    } else {
+        Access::Pending
+    });
+    code::DECLINED
+}
+
+/// Runs in each location after its access checks and all its limits, and before `try_files`.
+pub(super) extern "C" fn precontent_handler(r: Request<'_>) -> ngx_int_t {
+    if r.is_main()
+        && let Some(state) = r.state()
+    {
+        state.access.set(Access::Passed);
     }
     code::DECLINED
 }

@@ -20,11 +20,10 @@ use super::handle::{Handle, Hook, Owned, Zeroed as _};
 use super::headers::{entries, find};
 use super::log::Log;
 use super::pool::{Pool, ngx_str};
-use super::rejections::{LIMIT_CONN_REJECTED, LIMIT_REQ_REJECTED};
 use super::subject::Subject;
 use super::tables::Module;
 use super::text::Text;
-use super::{code, masked_log};
+use super::{body_room, code, masked_log};
 use crate::request::evaluate::State;
 use crate::request::reported::Upstream;
 
@@ -95,6 +94,7 @@ impl<'r> Subject<'r> for Request<'r> {
     }
 
     fn watch(self) {
+        body_room::make_room(self);
         let _ = self.watch_client(); // otherwise the queue's timeout ends the request
     }
 
@@ -144,14 +144,14 @@ impl<'r> Subject<'r> for Request<'r> {
         value
     }
 
-    /// Status 444 closes the connection without an error page.
+    /// `err_status` is 0 for a denial's own body, for status 444, and after `error_page ... =`.
     fn has_error_status(self) -> bool {
-        self.get().err_status != 0 || self.status() == 444
+        self.get().err_status != 0 || (self.status() >= 400 && !self.has_upstream())
     }
 
     fn is_rejected_by_nginx(self) -> bool {
-        self.get().limit_req_status() == LIMIT_REQ_REJECTED
-            || self.get().limit_conn_status() == LIMIT_CONN_REJECTED
+        self.variable("limit_req_status") == b"REJECTED"
+            || self.variable("limit_conn_status") == b"REJECTED"
     }
 
     fn is_parked(self) -> bool {
@@ -200,22 +200,25 @@ impl<'r> Subject<'r> for Request<'r> {
             && self
                 .state()
                 .is_some_and(|state| state.has_failed_unserved.get())
-            && self.is_complete()
+            && !self.variable("request_completion").is_empty()
     }
 }
 
 impl<'r> Request<'r> {
-    /// Whether the whole response was sent, by `$request_completion`. nginx has a bit for this, but
-    /// the bindings may misplace it.
+    /// The value of one of nginx's own variables, which is empty if it has none. This stands in for
+    /// the request's bit fields, which the bindings misplace in newer versions of nginx.
     #[cold]
-    fn is_complete(self) -> bool {
-        let mut name = ngx_str(b"request_completion");
+    fn variable(self, name: &str) -> &'r [u8] {
+        let mut name = ngx_str(name.as_bytes());
         // SAFETY: nginx only reads the name. It returns null, or a value in the request's pool.
         let value = unsafe {
             let key = ngx_hash_key(name.data, name.len);
             ngx_http_get_variable(self.as_ptr(), &mut name, key).as_ref()
         };
-        value.is_some_and(|value| value.not_found() == 0 && value.len() > 0)
+        match value {
+            Some(value) if value.not_found() == 0 => value.as_bytes(),
+            _ => &[],
+        }
     }
 
     /// `$status`.

@@ -210,11 +210,14 @@ fn describe_zones(limits: &mut Limits, loc: &LocConf, draft: &Draft, catalog: &C
 /// Enables the fast path for a level with a single rule, or a single bucket, that only counts.
 fn find_sole_rules(limits: &mut Limits, loc: &LocConf, draft: &Draft, catalog: &Catalog) {
     let sole = |rule, limit| Sole::of(&catalog.table, rule, catalog.locate(rule), limit);
+    // The fast path keeps no check that could be refunded.
+    let may_be_refunded = |rule: u16| {
+        is_quota(&catalog.rules[usize::from(rule)].rule) && rejections::are_possible(draft, catalog)
+    };
     if let [rule] = *limits.rules
         && limits.is_plain
         && !limits.has_costs
-        // The fast path keeps no check that could be refunded.
-        && !(is_quota(&catalog.rules[usize::from(rule)].rule) && rejections::are_possible(draft, catalog))
+        && !may_be_refunded(rule)
     {
         limits.sole_rule = sole(rule, None).map(|sole| (sole, [(rule, Counter::Allowed)]));
     }

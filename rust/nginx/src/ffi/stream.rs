@@ -300,7 +300,9 @@ impl<'s> Subject<'s> for Session<'s> {
     }
 
     fn is_rejected_by_nginx(self) -> bool {
-        self.get().limit_conn_status() == rejections::LIMIT_CONN_REJECTED
+        /// nginx's `NGX_STREAM_LIMIT_CONN_REJECTED`, which is in no header.
+        const LIMIT_CONN_REJECTED: u32 = 2;
+        self.get().limit_conn_status() == LIMIT_CONN_REJECTED
     }
 
     fn is_parked(self) -> bool {

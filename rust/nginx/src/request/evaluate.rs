@@ -48,7 +48,7 @@ pub(crate) use connections::Cap;
 pub(crate) use late::Upstreams;
 pub(crate) use origin::{Block, Directive, Origins};
 pub(crate) use redirect::{ChargedBy, Evaluation};
-pub(crate) use refund::{Refundable, is_quota};
+pub(crate) use refund::{Access, Refundable, is_quota};
 pub(crate) use run::Unfinished;
 pub(crate) use state::{Sent, Stage, State};
 

@@ -18,6 +18,16 @@ pub(crate) fn is_quota(rule: &Rule) -> bool {
         && !is_zone
 }
 
+/// Whether a request has passed the access checks of its current location.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Access {
+    #[default]
+    Pending,
+    /// The location is the error page of a limiter's rejection.
+    PendingAfterRejection,
+    Passed,
+}
+
 /// The charges of quotas in one evaluation of a request. It lives in the request's pool.
 pub(crate) struct Refundable<'r> {
     pub(crate) checks: &'r [Check],
@@ -38,6 +48,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
     }
 
     pub(crate) fn refund(&self, refundable: &Refundable<'_>, batch: &mut Batch) {
+        batch.forget_life_cycle();
         batch.checks.clear();
         for charged in std::iter::successors(Some(refundable), |one| one.previous) {
             batch.checks.extend_from_slice(charged.checks);

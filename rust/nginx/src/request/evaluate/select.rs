@@ -38,16 +38,7 @@ impl<'a, R: RequestContext> Attributes<'a, R> {
     #[inline(never)]
     fn read_first(&self, index: u16, known: &Cell<Option<Found<'a>>>) -> Found<'a> {
         let value = self.evaluator.read(Variable::Attribute(index.into()));
-        let mut found = value.map_or(Found::Failed, Found::of);
-        if let Found::Value(value) = found
-            && matches!(value.len(), 4 | 16)
-            && self.evaluator.catalog.sources[usize::from(index)].may_be_binary
-        {
-            found = Found::of(
-                self.evaluator
-                    .address_in_form(value, AddressForm::BinaryAsText),
-            );
-        }
+        let found = self.evaluator.as_rules_see(index, value);
         known.set(Some(found));
         found
     }
@@ -274,6 +265,18 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         Ok((&pattern.key, value))
     }
 
+    /// What rules see of an attribute whose template has this value.
+    #[inline(always)]
+    fn as_rules_see(&self, index: u16, value: Option<&'a [u8]>) -> Found<'a> {
+        let Some(value) = value else {
+            return Found::Failed;
+        };
+        if matches!(value.len(), 4 | 16) && self.catalog.sources[usize::from(index)].may_be_binary {
+            return Found::of(self.address_in_form(value, AddressForm::BinaryAsText));
+        }
+        Found::of(value)
+    }
+
     /// The text of the client's address, if `value` is its bytes and `form` counts it as text. A
     /// `map` can also give any other value, which stays as it is.
     #[inline(never)]
@@ -385,7 +388,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         attributes.client_name()?;
         let source = |index: u16| {
             let value = self.request.value(Variable::Attribute(index.into()));
-            value.map_or(Found::Failed, Found::of)
+            self.as_rules_see(index, value)
         };
         Resolver::with(attributes, &source, Resolver::client_address)
     }

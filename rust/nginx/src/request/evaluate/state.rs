@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use gabion_admit::headers::{Families, RuleText, Shown};
 use gabion_pipeline::lifecycle::{QueueOutcome, Queued};
 
-use super::{Evaluation, Refundable, Trial};
+use super::{Access, Evaluation, Refundable, Trial};
 use crate::request::answer::Status;
 
 /// A group of limits that is decided together. Each limit counts a request at most once.
@@ -147,6 +147,7 @@ pub(crate) struct State<'r> {
     pub(crate) refundable: Cell<Option<&'r Refundable<'r>>>,
     /// Whether an upstream or an access check has answered it, so that it keeps its charges.
     pub(crate) was_answered: Cell<bool>,
+    pub(crate) access: Cell<Access>,
     /// The last dry run of `gabion_limit_req`. A later location that enforces the same zone judges
     /// that charge, rather than counting the request again.
     pub(crate) trial: Cell<Option<&'r Trial<'r>>>,

@@ -1,7 +1,7 @@
 //! Limits whose keys come from authentication.
 
 use crate::common::clock::Frozen;
-use crate::common::server::{Folder, check_in};
+use crate::common::server::{Folder, Nginx, check_in};
 
 fn http(limits: &str) -> String {
     format!(
@@ -24,6 +24,9 @@ fn addresses_are_limited_before_authentication_and_users_after_it() {
     for limits in [
         "gabion_limit ip user; gabion_after_access user;",
         &format!("{ZONES} gabion_after_access users; gabion_headers on;"),
+        // A key of `auth_request_set` needs no directive.
+        "gabion_limit ip user;",
+        &format!("{ZONES} gabion_headers on;"),
     ] {
         let nginx = Frozen::start("1", &http(limits)).nginx;
         let users = ["a", "a", "a", "b", "", "", "c", ""];
@@ -94,7 +97,27 @@ fn a_zone_counts_once_although_the_target_of_a_redirect_defers_it() {
 }
 
 #[test]
-fn a_key_that_is_not_set_yet_is_reported_at_load() {
+fn a_domain_counts_accounts_after_authentication_and_still_counts_failed_logins() {
+    let folder = Folder::new();
+    folder.write(
+        "policy.yaml",
+        "limits:
+- {name: accounts, by: account, rate: 2r/d}
+- {name: failures, by: remote_address, rate: 3r/d, charge: {after: response, status: [401]}}",
+    );
+    let http = http("gabion_domain api;") + "gabion_rules_file policy.yaml;";
+    let nginx = Nginx::start_in(folder, "1", &http);
+    let status = |user| {
+        nginx
+            .get_with("/x.txt", &format!("User: {user}\r\n"))
+            .status
+    };
+    assert_eq!(["a", "a", "a", "b"].map(status), [200, 200, 429, 200]);
+    assert_eq!(["", "", "", "", "c"].map(status), [401, 401, 401, 429, 429]);
+}
+
+#[test]
+fn a_key_of_auth_request_set_loads_without_a_warning_and_wrong_names_are_refused() {
     let folder = Folder::new();
     let rule = "{name: p, domain: d, match: request, descriptors: [{key: account}], rate: 1r/s}";
     folder.write("policy.yaml", &format!("limits: [{rule}]"));
@@ -105,11 +128,9 @@ fn a_key_that_is_not_set_yet_is_reported_at_load() {
         (ZONES, "users"),
         ("gabion_domain d;", "d"),
     ] {
-        let fix = format!("gabion_after_access {name}");
-        let (accepted, message) = check(limits);
-        assert!(accepted && message.contains(&fix), "{message}");
-        for fix in [&*fix, "gabion_after_access on"] {
-            let (accepted, message) = check(&format!("{limits} {fix};"));
+        let named = format!("gabion_after_access {name};");
+        for directive in ["", &named, "gabion_after_access on;"] {
+            let (accepted, message) = check(&format!("{limits} {directive}"));
             assert!(accepted && !message.contains("auth_request"), "{message}");
         }
     }

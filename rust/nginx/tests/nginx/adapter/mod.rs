@@ -8,5 +8,6 @@ mod outcomes;
 mod protocol;
 mod redirects;
 mod refusals;
+mod rejections;
 pub(crate) mod stream;
 mod subrequests;

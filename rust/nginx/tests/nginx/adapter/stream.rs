@@ -100,6 +100,28 @@ fn a_session_from_a_banned_network_is_closed() {
     }
 }
 
+// spec: que-20
+#[test]
+fn a_session_that_limit_conn_rejects_uses_no_quota() {
+    for limiter in ["limit_conn", "gabion_limit_conn"] {
+        let backend = Backend::new();
+        let port = tcp_port();
+        let _proxy = Proxy::start(&format!(
+            "stream {{ {limiter}_zone $server_port zone=one:1m;
+              gabion_limit_zone zone=z:1m; gabion_limit_rule quota $server_port rate=3r/d;
+              server {{ listen 127.0.0.1:{port}; proxy_pass {};
+                gabion_limit quota; {limiter} one 1; }} }}",
+            backend.address()
+        ));
+        let running = backend.open(port, "/").unwrap();
+        assert!((0..5).all(|_| backend.open(port, "/").is_none()));
+        running.finish("", "");
+        let sessions = (0..4).filter_map(|_| backend.open(port, "/"));
+        let served = Vec::from_iter(sessions.map(|running| running.finish("", "").status));
+        assert_eq!(served, [200; 2], "{limiter}");
+    }
+}
+
 #[test]
 fn a_session_s_bytes_reach_a_threshold_at_the_receiver_that_http_names() {
     let webhook = gabion_testkit::Webhook::start();

@@ -59,7 +59,7 @@ fn hops_are_read_from_the_right_over_several_lines_and_address_families() {
         "2001:db8::7",
         "[2001:db8::7]:443",
         "2001:DB8:0:0::7",
-        "2001:db8::8",
+        "2001:db8:0:1::7",
     ];
     assert_eq!(six.map(|hop| request(&nginx, &[hop])), [200, 200, 429, 200]);
 }

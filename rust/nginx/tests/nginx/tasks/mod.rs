@@ -1,5 +1,6 @@
 //! The features that the manual's section Tasks describes.
 
+mod address_keys;
 mod bans;
 mod budgets;
 pub(crate) mod clients;

@@ -4,6 +4,7 @@
 mod changes;
 mod order;
 mod rates;
+mod uploads;
 
 use std::net::TcpStream;
 

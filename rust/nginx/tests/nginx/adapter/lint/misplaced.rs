@@ -1,4 +1,4 @@
-//! The warnings about limits that apply nowhere, are lost in a redirect, or come in a costly order.
+//! The warnings about limits that apply nowhere or are lost in a redirect.
 //! Where requests can show the mistake, a warning is expected exactly if they do. spec: pol-25
 
 use super::*;
@@ -98,13 +98,10 @@ fn a_policy_s_other_domain_is_reported_unless_a_peer_may_apply_it() {
 }
 
 #[test]
-fn stream_reports_an_unapplied_rule_and_a_quota_before_limit_conn() {
+fn stream_reports_an_unapplied_rule() {
     for (server, part) in [
         ("", "limits nobody"),
-        (
-            "gabion_limit a; limit_conn c 1;",
-            "a rule that has concurrency=",
-        ),
+        ("gabion_limit a; limit_conn c 1;", ""),
         ("gabion_limit a;", ""),
     ] {
         let blocks = format!(
@@ -228,117 +225,4 @@ fn a_redirect_that_drops_the_server_s_domain_is_reported() {
     let server = "gabion_domain site; location /api/ { gabion_domain api; try_files $uri /x.txt; }";
     let (_, printed) = check_in(&folder, &site("gabion_rules_file policy.yaml;", server));
     printed.assert_contains("write gabion_domain site in the target's own location");
-}
-
-#[test]
-fn a_quota_gets_a_warning_exactly_if_it_pays_for_rejected_requests() {
-    let zones =
-        "limit_req_zone $server_port zone=r:1m rate=1r/m; limit_conn_zone $server_port zone=c:1m;
-        gabion_limit_rule quota $server_port rate=9r/d;";
-    let ours = zones
-        .replace(" limit_", " gabion_limit_")
-        .replacen("limit_", "gabion_limit_", 1);
-    let queued = format!("{zones} gabion_limit_rule line $server_port concurrency=5 queue=5;");
-    for (http, limits, is_charged) in [
-        (zones, "limit_req zone=r;", true),
-        (zones, "limit_conn c 1;", true),
-        (&ours, "gabion_limit_req zone=r;", true),
-        (&ours, "gabion_limit_conn c 1;", true),
-        (
-            &ours,
-            "gabion_limit_req zone=r; gabion_after_access on;",
-            true,
-        ),
-        (
-            &ours,
-            "gabion_limit_req zone=r; gabion_after_access quota;",
-            false,
-        ),
-        (
-            &ours,
-            "gabion_limit_conn c 1; gabion_after_access quota;",
-            false,
-        ),
-        (zones, "limit_req zone=r; gabion_after_access on;", false),
-        (zones, "limit_conn c 1; gabion_after_access quota;", false),
-        (&queued, "limit_req zone=r; gabion_limit line;", false),
-        (&queued, "limit_conn c 1; gabion_limit line;", true),
-    ] {
-        // The request passes the limiter, and is sent on to this nginx again, which rejects it.
-        let location = format!(
-            "location / {{ gabion_limit quota; {limits} proxy_pass http://127.0.0.1:PORT; }}"
-        );
-        let http = site(http, &location);
-        let found = warnings(&http).concat();
-        assert_eq!(
-            found.contains("name quota in gabion_after_access"),
-            is_charged,
-            "{limits}"
-        );
-        let nginx = Nginx::start("1", &http);
-        assert_eq!(nginx.get("/").status, 503, "{limits}");
-        assert_eq!(
-            nginx.count("quota", "allowed"),
-            1 + u64::from(is_charged),
-            "{limits}"
-        );
-    }
-}
-
-#[test]
-fn only_a_long_quota_before_a_limiter_that_rejects_is_reported() {
-    let part = "is charged for the requests that the limit_req at";
-    for (rule, server, part) in [
-        ("rate=9r/h", "limit_req zone=r;", part),
-        (
-            "rate=1r/s window=1h",
-            "location /a { limit_req zone=r; }",
-            part,
-        ),
-        (
-            "rate=9r/h",
-            "location / { try_files $uri @b; } location @b { gabion_limit off; limit_req zone=r; }",
-            "apply that zone in the location at",
-        ),
-        ("rate=9r/h charge=response", "limit_req zone=r;", part),
-        ("rate=9r/h reserve=1 cost=$arg_n", "limit_req zone=r;", part),
-        (
-            "rate=9r/h reserve=1 cost=$upstream_http_n",
-            "limit_req zone=r;",
-            "",
-        ),
-        ("rate=9r/h reserve=1", "limit_req zone=r;", ""),
-        ("rate=9r/m", "limit_req zone=r;", ""),
-        ("rate=9r/h dry_run", "limit_req zone=r;", ""),
-        ("rate=9r/h", "limit_req zone=r; limit_req_dry_run on;", ""),
-        (
-            "rate=9r/h",
-            "location /a { limit_req zone=r; gabion_limit off; }",
-            "",
-        ),
-    ] {
-        let http =
-            format!("limit_req_zone $uri zone=r:1m rate=1r/s; gabion_limit_rule q $uri {rule};");
-        expect(&site(&http, &format!("gabion_limit q; {server}")), part);
-    }
-}
-
-#[test]
-fn a_block_list_that_covers_a_proxy_of_realip_is_reported() {
-    let folder = Folder::new();
-    folder.write("blocked.txt", "10.0.0.0/8\n");
-    folder.write(
-        "policy.yaml",
-        "attributes: {blocked: {lookup: {from: remote_address, file: blocked.txt, networks: true}}}
-limits:
-- {name: b, domain: d, match: request, descriptors: [], only_if: [{blocked: '*'}], mode: deny}",
-    );
-    let printed = |proxies: &str| {
-        let http = format!("gabion_rules_file policy.yaml; set_real_ip_from {proxies};");
-        check_in(&folder, &site(&http, "gabion_domain d;")).1
-    };
-    printed("10.1.2.3").assert_contains_all(&["the trusted proxy 10.1.2.3,", "policy.yaml:3"]);
-    for proxies in ["192.0.2.0/24", "0.0.0.0/0"] {
-        assert!(!printed(proxies).contains("config_warning"), "{proxies}");
-    }
 }
