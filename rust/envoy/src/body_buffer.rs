@@ -4,6 +4,9 @@
 //! occupies part of the connection's flow-control window. Once waiting requests occupy the whole
 //! window, the admitted requests on that connection cannot finish their own bodies. Those requests
 //! then never free the concurrency slots that the others are waiting for.
+//!
+//! In HTTP/1, a client's close arrives behind its body. An unread body that fills the socket's
+//! buffer hides the close, and the abandoned upload would run when its turn comes.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -31,10 +34,6 @@ impl BodyBuffer {
     /// Raises the request's buffer limit to fit its body, if that is needed and there is room.
     #[cold]
     pub(crate) fn take(host: &HostStream<'_>) -> Option<Box<BodyBuffer>> {
-        // An HTTP/1 request shares no flow-control window, so its unread body blocks nobody.
-        if !host.is_multiplexed() {
-            return None;
-        }
         let bytes = body_bytes(host)?;
         let limit_before = host.buffer_limit()?;
         let is_unlimited = limit_before == 0;

@@ -169,9 +169,8 @@ impl Drop for Waker {
 }
 
 impl Stream {
-    /// Decides a new request. If it must wait, Envoy is allowed to buffer its body. Under HTTP/2,
-    /// an unread body would use up the connection's flow-control window, and so block the admitted
-    /// requests on that connection.
+    /// Decides a new request. If it must wait, Envoy is allowed to read its body into a
+    /// [`BodyBuffer`].
     pub(crate) fn start(&self, filter: &Filter, host: &mut HostStream<'_>) -> Step {
         let step = self.decide(filter, host, None);
         if matches!(step, Step::Wait) {

@@ -25,7 +25,6 @@ macro_rules! call {
 }
 pub(super) use call;
 
-const ATTRIBUTE_REQUEST_PROTOCOL: u32 = 10;
 const ATTRIBUTE_RESPONSE_SIZE: u32 = 21;
 const ATTRIBUTE_SOURCE_ADDRESS: u32 = 24;
 const ATTRIBUTE_UPSTREAM_LOCAL_ADDRESS: u32 = 51;
@@ -223,13 +222,6 @@ impl<'h> HostStream<'h> {
         let id = ATTRIBUTE_UPSTREAM_LOCAL_ADDRESS;
         let address = self.get(|to| call!(http_filter_get_attribute_string(self.object, id, to)));
         address.is_some_and(|address| !address.is_empty())
-    }
-
-    /// Whether the request shares its connection's flow control with others.
-    pub(crate) fn is_multiplexed(&self) -> bool {
-        let id = ATTRIBUTE_REQUEST_PROTOCOL;
-        let protocol = self.get(|to| call!(http_filter_get_attribute_string(self.object, id, to)));
-        matches!(protocol, Some(b"HTTP/2" | b"HTTP/3"))
     }
 
     /// The bytes that Envoy buffers before it stops reading, if this Envoy tells. 0 is no limit.

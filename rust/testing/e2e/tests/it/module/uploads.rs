@@ -1,7 +1,8 @@
-//! Uploads that wait in a queue on one HTTP/2 connection.
+//! Uploads that wait in a queue, on one HTTP/2 connection or on HTTP/1.1 connections of their own.
 
 use bytes::Bytes;
 use gabion_testkit::envoy_config::{ANY_PORT, bootstrap, cluster, listener, module_filter, route};
+use gabion_testkit::raw::Connection;
 use gabion_testkit::wait::{PATIENCE, wait_for};
 use h2::SendStream;
 use h2::client::{ResponseFuture, SendRequest};
@@ -13,6 +14,15 @@ use crate::module::proxy::{Proxy, per_user};
 
 /// With 64 KiB each, they are more than a connection's window of 1 MiB.
 const WAITERS: usize = 24;
+
+/// The default of Envoy Gateway.
+const CONNECTION_BUFFER_BYTES: u32 = 32 << 10;
+
+const DEFAULTS_OF_ENVOY_GATEWAY: Windows = Windows {
+    streams: 100,
+    stream_bytes: 64 << 10,
+    connection_bytes: 1 << 20,
+};
 
 /// A listener's settings for flow control.
 pub(crate) struct Windows {
@@ -41,7 +51,8 @@ fn start(runtime: &Runtime, windows: &Windows) -> Proxy {
         "initial_stream_window_size": windows.stream_bytes,
         "initial_connection_window_size": windows.connection_bytes,
     }});
-    let listener = listener(ANY_PORT, &[filter], &[route("/", "")], options);
+    let mut listener = listener(ANY_PORT, &[filter], &[route("/", "")], options);
+    listener["per_connection_buffer_limit_bytes"] = CONNECTION_BUFFER_BYTES.into();
     Proxy::start(&bootstrap(&[listener], &[upstream]))
 }
 
@@ -84,12 +95,50 @@ pub(crate) fn assert_all_served(windows: &Windows, upload: Upload) {
 
 #[test]
 fn the_bodies_of_waiters_do_not_block_their_connection() {
-    let defaults_of_envoy_gateway = Windows {
-        streams: 100,
-        stream_bytes: 64 << 10,
-        connection_bytes: 1 << 20,
-    };
     for upload in [Upload::WithLength(300_000), Upload::WithoutLength(300_000)] {
-        assert_all_served(&defaults_of_envoy_gateway, upload);
+        assert_all_served(&DEFAULTS_OF_ENVOY_GATEWAY, upload);
+    }
+}
+
+/// A whole HTTP/1.1 request.
+fn text_of(upload: Upload) -> String {
+    let head = "POST / HTTP/1.1\r\nhost: a\r\nx-user: ann\r\n";
+    match upload {
+        Upload::WithLength(bytes) => {
+            format!("{head}content-length: {bytes}\r\n\r\n{}", "x".repeat(bytes))
+        }
+        Upload::WithoutLength(bytes) => format!(
+            "{head}transfer-encoding: chunked\r\n\r\n{bytes:x}\r\n{}\r\n0\r\n\r\n",
+            "x".repeat(bytes)
+        ),
+    }
+}
+
+#[test]
+fn an_abandoned_upload_leaves_the_queue_and_the_one_behind_it_is_served() {
+    for upload in [Upload::WithLength(300_000), Upload::WithoutLength(300_000)] {
+        let runtime = Runtime::new().unwrap();
+        let proxy = start(&runtime, &DEFAULTS_OF_ENVOY_GATEWAY);
+        let rule = || proxy.json("/snapshot")["rules"][0].take();
+        let send = |text: &str| {
+            let mut connection = Connection::to(proxy.envoy.listener).unwrap();
+            connection.send_raw(text).unwrap();
+            connection
+        };
+        // This request keeps the only slot until it sends the last byte of its body.
+        let short = text_of(Upload::WithLength(1));
+        let (head, body) = short.split_at(short.len() - 1);
+        let mut running = send(head);
+        wait_for("the slot", || rule()["in_flight"] == 1);
+        let leaver = send(&text_of(upload));
+        wait_for("the first waiter", || rule()["queue"]["waiting"] == 1);
+        let mut patient = send(&text_of(upload));
+        wait_for("the second waiter", || rule()["queue"]["waiting"] == 2);
+        drop(leaver);
+        wait_for("the departure", || rule()["queue"]["waiting"] == 1);
+        running.send_raw(body).unwrap();
+        assert_eq!(running.receive().unwrap().status, 200);
+        assert_eq!(patient.receive().unwrap().status, 200);
+        proxy.wait_for_stat("cluster.upstream.upstream_rq_total", 2);
     }
 }
