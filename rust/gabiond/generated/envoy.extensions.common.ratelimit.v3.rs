@@ -35,5 +35,8 @@ pub mod rate_limit_descriptor {
             tag = "2"
         )]
         pub unit: i32,
+        /// How many units the period has; absent means 1.
+        #[prost(message, optional, tag = "3")]
+        pub unit_multiplier: ::core::option::Option<u32>,
     }
 }

@@ -54,6 +54,9 @@ pub mod rate_limit_response {
         /// The rule's name. (`string` in Envoy's API; the same bytes on the wire.)
         #[prost(bytes = "bytes", tag = "3")]
         pub name: ::prost::bytes::Bytes,
+        /// How many units the period has; absent means 1.
+        #[prost(message, optional, tag = "4")]
+        pub unit_multiplier: ::core::option::Option<u32>,
     }
     /// Nested message and enum types in `RateLimit`.
     pub mod rate_limit {

@@ -8,7 +8,7 @@
 use std::convert::Infallible;
 
 use bytes::Bytes;
-use gabion_admit::headers::full_headers;
+use gabion_admit::headers::{self, RuleText, full_headers};
 use gabion_driver::monotonic_now;
 use gabion_pipeline::lifecycle::{QueueOutcome, Queued};
 use gabion_pipeline::stats::Said;
@@ -18,6 +18,7 @@ use gabion_support::throttle::Throttle;
 
 use crate::config::When;
 use crate::metadata::Metadata;
+use crate::overrides::Multiple;
 use crate::protocol::{Code, DescriptorStatus, HeaderValue, RateLimitRequest, RateLimitResponse};
 use crate::responder::Responder;
 
@@ -89,13 +90,13 @@ impl Responder {
         let mut statuses = Vec::with_capacity(request.descriptors.len());
         for index in 0..request.descriptors.len() {
             let run = std::iter::from_fn(|| rest.next_if(|found| found.check.descriptor == index));
-            statuses.push(self.status(run.reduce(Finding::tighter)));
+            statuses.push(self.status(request, run.reduce(Finding::tighter)));
         }
         let denied = summary.denied;
         // `enforced` is the tightest finding of the enforced rules. `holds` applies the setting
         // `response_headers`, which asks for headers always, never or only on a denial.
         let mut headers = match summary.enforced {
-            Some(found) if self.answers.headers.holds(denied) => self.headers(found),
+            Some(found) if self.answers.headers.holds(denied) => self.headers(request, found),
             _ => Vec::new(),
         };
         // Only the rule that denied the request supplies a custom body and headers.
@@ -129,7 +130,7 @@ impl Responder {
     /// The status of a descriptor, from its tightest finding if any rule applied. The tightest
     /// finding is the one that constrains the client most, such as a denial or the least remaining
     /// quota.
-    fn status(&self, found: Option<Finding<'_>>) -> DescriptorStatus {
+    fn status(&self, request: &RateLimitRequest, found: Option<Finding<'_>>) -> DescriptorStatus {
         let Some(found) = found else {
             return DescriptorStatus {
                 code: Code::Ok.into(),
@@ -151,23 +152,27 @@ impl Responder {
             Code::Ok
         };
         // Envoy turns this into headers for the client, so a dry run does not report it.
-        let current_limit = match self.shown.get(usize::from(found.charge.rule)) {
+        let mut current_limit = match self.shown.get(usize::from(found.charge.rule)) {
             Some(shown) if found.check.mode != Mode::DryRun => Some(shown.limit(reading.limit)),
             _ => None,
         };
+        let multiple = self.multiple(request, found);
+        if let (Some(multiple), Some(limit)) = (multiple, &mut current_limit) {
+            multiple.describe(limit);
+        }
         DescriptorStatus {
             code: code.into(),
             current_limit,
             limit_remaining: reading.remaining,
             duration_until_reset: Some(prost_types::Duration {
-                seconds: i64::try_from(reset_seconds(found)).unwrap_or(i64::MAX),
+                seconds: i64::try_from(reset_seconds(found, multiple)).unwrap_or(i64::MAX),
                 nanos: 0,
             }),
         }
     }
 
     /// The rate-limit headers of the configured families, for one finding.
-    fn headers(&self, found: Finding<'_>) -> Vec<HeaderValue> {
+    fn headers(&self, request: &RateLimitRequest, found: Finding<'_>) -> Vec<HeaderValue> {
         let Some(shown) = self.shown.get(usize::from(found.charge.rule)) else {
             return Vec::new();
         };
@@ -181,10 +186,12 @@ impl Responder {
             Ok::<(), Infallible>(())
         };
         let families = self.answers.families;
+        let multiple = self.multiple(request, found);
+        let text = multiple.map(|own| RuleText::named(&shown.text.name, own.period.length_ns()));
         let Ok(()) = full_headers(
             families,
-            &shown.text,
-            &found.shown(),
+            text.as_ref().unwrap_or(&shown.text),
+            &figures(found, multiple),
             // `shown` has the counter's figures, whose limit is capped at 32 bits.
             found.limit(),
             &mut keep,
@@ -230,7 +237,7 @@ impl Responder {
                 None => metadata.limit_override(self.name_of(&found), &request.domain),
             }
             metadata.counter(
-                &found.shown(),
+                &figures(found, self.multiple(request, found)),
                 found.limit(),
                 summary.hits_with(found.check),
             );
@@ -313,6 +320,14 @@ impl Responder {
         }
     }
 
+    /// The finding's limit override, if that has several units.
+    #[inline]
+    fn multiple(&self, request: &RateLimitRequest, found: Finding<'_>) -> Option<Multiple> {
+        let check = found.check;
+        self.active()
+            .multiple(request, check.descriptor, check.rule)
+    }
+
     /// The name of the finding's rule, or of its limit override.
     fn name_of(&self, found: &Finding<'_>) -> &str {
         let shown = self.shown.get(usize::from(found.charge.rule));
@@ -320,11 +335,23 @@ impl Responder {
     }
 }
 
+/// The figures to report. The counter of a `multiple` knows only when its whole unit ends.
+#[inline]
+fn figures(found: Finding<'_>, multiple: Option<Multiple>) -> headers::Shown {
+    let mut shown = found.shown();
+    if let Some(Multiple { period, .. }) = multiple {
+        shown.reading.reset_ns = period.rest_ns(shown.reading.reset_ns);
+        shown.denied_for_ns = shown.denied_for_ns.map(|wait_ns| period.rest_ns(wait_ns));
+    }
+    shown
+}
+
 /// Seconds until the answer can change, rounded up; at least 1 when denied.
-fn reset_seconds(found: Finding<'_>) -> u64 {
+fn reset_seconds(found: Finding<'_>, multiple: Option<Multiple>) -> u64 {
+    let shown = figures(found, multiple);
     match found.said() {
-        Said::Denied => found.shown().reset_s(),
-        _ => found.shown().reading.reset_ns.div_ceil(1_000_000_000),
+        Said::Denied => shown.reset_s(),
+        _ => shown.reading.reset_ns.div_ceil(1_000_000_000),
     }
 }
 

@@ -6,11 +6,11 @@
 use gabion::specs::TableSpecs;
 use gabion_admit::Plan;
 use gabion_node::LimiterSpec;
-use gabion_rule::OverrideUnit;
+use gabion_rule::{OverridePeriod, OverrideUnit};
 use gabion_table::SubSpec;
 use gabion_table::limits::OPEN_LIMIT;
 
-use crate::protocol::{RateLimitOverride, RateLimitUnit};
+use crate::protocol::{RateLimit, RateLimitOverride, RateLimitUnit};
 use crate::storage::Storage;
 
 /// The number of sub-tables that limit overrides add after those of the rules.
@@ -78,8 +78,40 @@ pub fn name(unit: OverrideUnit) -> String {
 /// The placeholder domain under which all overrides of a unit are reported.
 pub const DOMAIN: &str = gabion_admin::instance::OVERRIDE_DOMAIN;
 
+/// The period of a limit override; `None` if it has no unit, or cannot be counted.
+pub(crate) fn period_of(limit: &RateLimitOverride, calendar: bool) -> Option<OverridePeriod> {
+    let multiplier = limit.unit_multiplier.unwrap_or(1);
+    OverridePeriod::new(unit_of(limit)?, multiplier, calendar)
+}
+
+/// A limit override of several units. Its counter belongs to another unit, whose name and end a
+/// response must not report as the override's period.
+#[derive(Clone, Copy)]
+pub(crate) struct Multiple {
+    pub(crate) period: OverridePeriod,
+    stated: RateLimitOverride,
+}
+
+impl Multiple {
+    /// `None` for an override of one unit.
+    pub(crate) fn of(stated: RateLimitOverride, calendar: bool) -> Option<Self> {
+        if stated.unit_multiplier? == 1 {
+            return None;
+        }
+        let period = period_of(&stated, calendar)?;
+        Some(Self { period, stated })
+    }
+
+    /// Gives a reported limit the period that the caller has stated.
+    pub(crate) fn describe(self, limit: &mut RateLimit) {
+        // The protocol's two enums of units have the same numbers.
+        limit.unit = self.stated.unit;
+        limit.unit_multiplier = self.stated.unit_multiplier;
+    }
+}
+
 /// The unit of a limit override; `None` if it is unspecified.
-pub(crate) fn unit_of(limit: &RateLimitOverride) -> Option<OverrideUnit> {
+fn unit_of(limit: &RateLimitOverride) -> Option<OverrideUnit> {
     match limit.unit() {
         RateLimitUnit::Unknown => None,
         RateLimitUnit::Second => Some(OverrideUnit::Second),

@@ -118,6 +118,7 @@ impl Shown {
             name: self.name.clone(),
             requests_per_unit: self.requests_per_unit.unwrap_or(limit),
             unit: self.unit.into(),
+            unit_multiplier: None,
         }
     }
 }

@@ -86,10 +86,10 @@ impl Responder {
             // envoyproxy/ratelimit limits nothing in a domain that it has no rules for.
             let reference = self.reference.as_ref();
             let is_known = reference.is_none_or(|reference| reference.knows(domain));
-            match overrides::unit_of(limit) {
-                Some(unit) if self.has_overrides && is_known => {
+            match overrides::period_of(limit, self.active().has_calendar_months()) {
+                Some(period) if self.has_overrides && is_known => {
                     let hits = limit.requests_per_unit;
-                    return Selection::Override(LimitOverride { hits, unit });
+                    return Selection::Override(LimitOverride { hits, period });
                 }
                 _ => fail_open(Cause::OverrideIgnored),
             }

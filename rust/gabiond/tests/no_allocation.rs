@@ -118,6 +118,7 @@ fn an_answer_allocates_its_statuses_and_nothing_else() {
         let limit = RateLimitOverride {
             requests_per_unit: hits,
             unit: RateLimitUnit::Hour.into(),
+            unit_multiplier: None,
         };
         let own = RateLimitDescriptor {
             limit: Some(limit),

@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 use std::fs::Metadata;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use gabion_rule::limits::MAX_DOCUMENT_BYTES;
@@ -150,6 +150,17 @@ impl Watch {
     }
 }
 
+/// A path that makes a [`Watch`] follow the entries of `directory` whose names start with `prefix`.
+pub fn starting_with(directory: &Path, prefix: &str) -> PathBuf {
+    directory.join(format!("{prefix}*"))
+}
+
+/// The directory and the prefix of a path from [`starting_with`].
+fn as_pattern(path: &Path) -> Option<(&Path, &str)> {
+    let prefix = path.file_name()?.to_str()?.strip_suffix('*')?;
+    Some((path.parent()?, prefix))
+}
+
 fn poll(paths: &[PathBuf]) -> Vec<Polled> {
     let mut polled = Vec::new();
     for path in paths {
@@ -157,11 +168,18 @@ fn poll(paths: &[PathBuf]) -> Vec<Polled> {
         let metadata = std::fs::metadata(path).ok();
         let is_directory = metadata.as_ref().is_some_and(Metadata::is_dir);
         polled.push(Polled::new(path.clone(), metadata.as_ref()));
-        if !is_directory {
-            continue;
-        }
-        if let Ok(entries) = std::fs::read_dir(path) {
-            let mut files = Vec::from_iter(entries.flatten().map(|entry| entry.path()));
+        let (directory, prefix) = match as_pattern(path) {
+            _ if is_directory => (path.as_path(), ""),
+            Some(pattern) => pattern,
+            None => continue,
+        };
+        if let Ok(entries) = std::fs::read_dir(directory) {
+            let mut files = Vec::new();
+            for entry in entries.flatten() {
+                if entry.file_name().to_string_lossy().starts_with(prefix) {
+                    files.push(entry.path());
+                }
+            }
             // Polls are compared as lists, and `read_dir` has no fixed order.
             files.sort();
             for file in files {

@@ -1,7 +1,7 @@
 //! The file watcher that every adapter uses, and a limiter that follows its file.
 
 use gabion::Builder;
-use gabion_support::watch::{EMPTY_POLLS, Watch};
+use gabion_support::watch::{EMPTY_POLLS, Watch, starting_with};
 use gabion_testkit::{Scratch, wait};
 
 /// Polls until a change is reported, and returns the number of polls.
@@ -24,6 +24,16 @@ fn a_change_is_reported_once_after_it_has_settled() {
     assert!((0..5).all(|_| !watch.is_due()), "reported once");
     let other = scratch.file("b.yaml", "three");
     std::fs::rename(other, scratch.0.join("a.yaml")).expect("renamed");
+    assert_eq!(polls_until_due(&mut watch), 2);
+}
+
+#[test]
+fn a_prefix_follows_only_the_files_that_start_with_it() {
+    let scratch = Scratch::new();
+    let mut watch = Watch::new(vec![starting_with(&scratch.0, "config.")]);
+    scratch.file("log", "one");
+    assert!((0..5).all(|_| !watch.is_due()));
+    scratch.file("config.yaml", "one");
     assert_eq!(polls_until_due(&mut watch), 2);
 }
 

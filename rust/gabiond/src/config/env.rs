@@ -23,6 +23,8 @@ pub struct Variables {
     all: Vec<(String, String)>,
     /// The resources from an xDS server, which take the place of `reference.directory`.
     pub(crate) xds: Option<crate::options::Files>,
+    /// Where envoyproxy/ratelimit finds further files beside `reference.directory`.
+    pub(crate) runtime_root: Option<super::RuntimeRoot>,
     /// The state file, unless the configuration names another.
     pub(crate) default_state_file: Option<StateFile>,
     /// Why the configuration is read.

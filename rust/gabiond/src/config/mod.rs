@@ -42,6 +42,7 @@ pub use gabion::config::{Discovery, Gossip, When};
 pub use gabion_support::files::AdminToken;
 pub use listen::{Bind, Server};
 pub use observe::{Log, LogFormat, Observe, Traces};
+pub(crate) use reference::RuntimeRoot;
 pub use reference::{Directory, Reading, read_directory};
 pub use settings::Runtime;
 pub(crate) use startup::startup_settings;

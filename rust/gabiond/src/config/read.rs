@@ -132,7 +132,7 @@ fn complete_policy(
     let xds = variables.xds.as_ref();
     let mut watched = Vec::new();
     if let Some(section) = &settings.reference
-        && let Some(mut found) = reference::load(section, xds, problems)
+        && let Some(mut found) = reference::load(section, variables, problems)
     {
         // These rules are named after the values that they match, which can be credentials.
         if settings.observe.values != Disclosure::Shown {

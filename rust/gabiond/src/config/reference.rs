@@ -12,10 +12,11 @@ use std::path::{Path, PathBuf};
 use gabion_rule::Place;
 use gabion_rule::policy::{Policy, PolicyError, Problems};
 use gabion_rule::reference::{self, Options, SourceFile};
+use gabion_support::watch;
 use serde::Deserialize;
 
-use super::ConfigError;
 use super::files::read_config;
+use super::{ConfigError, Variables};
 use crate::limits::{REFERENCE_DEPTH, REFERENCE_FILES};
 
 /// The suffixes of documentation, backups and temporary files.
@@ -40,6 +41,28 @@ pub struct Reading {
     pub options: Options,
 }
 
+/// The parent of the directory of rules, and that directory's name.
+///
+/// envoyproxy/ratelimit reads each file below the parent whose path, with dots for slashes, starts
+/// with the name and a dot. For the name `config`, those include `config/a.yaml`, `config.yaml`
+/// and `config.d/a.yaml`.
+#[derive(Clone, Debug)]
+pub(crate) struct RuntimeRoot {
+    parent: PathBuf,
+    name: String,
+}
+
+impl RuntimeRoot {
+    /// `None` for a name such as `.` or `a/b`, which can only mean one directory.
+    pub(crate) fn new(parent: &Path, name: &str) -> Option<Self> {
+        let is_plain = !name.contains('/') && !name.split('.').any(str::is_empty);
+        is_plain.then(|| Self {
+            parent: parent.to_owned(),
+            name: name.to_owned(),
+        })
+    }
+}
+
 /// The contents of a directory.
 #[derive(Debug)]
 pub struct Directory {
@@ -56,16 +79,28 @@ pub struct Directory {
 /// # Errors
 /// The errors of all files together.
 pub fn read_directory(path: &Path, reading: Reading) -> Result<Directory, ConfigError> {
-    read(path, reading).map_err(ConfigError::Faults)
+    read(path, None, reading).map_err(ConfigError::Faults)
 }
 
-fn read(path: &Path, reading: Reading) -> Result<Directory, Vec<PolicyError>> {
+fn read(
+    path: &Path,
+    root: Option<&RuntimeRoot>,
+    reading: Reading,
+) -> Result<Directory, Vec<PolicyError>> {
     let mut walk = Walk {
         reading,
         ..Walk::default()
     };
+    if let Some(root) = root {
+        walk.beside(&root.parent, &root.name, 0);
+    }
+    if path.exists() || (walk.files.is_empty() && walk.others.is_empty()) {
+        walk.directory(path, 0);
+    } else {
+        // The directory may yet be created.
+        walk.watched.push(path.to_owned());
+    }
     // Files without a YAML suffix are judged last, since that depends on which YAML files exist.
-    walk.directory(path, 0);
     walk.other_files();
     if walk.files.is_empty() {
         let path = path.display();
@@ -114,10 +149,10 @@ enum ReferencePace {
     Exact,
 }
 
-/// Reads the rules that the section names, or those of `xds`; `None` if errors were reported.
+/// Reads the rules that the section names, or those from xDS; `None` if errors were reported.
 pub(super) fn load(
     section: &ReferenceConfig,
-    xds: Option<&crate::options::Files>,
+    variables: &Variables,
     problems: &Problems,
 ) -> Option<Directory> {
     let reading = Reading {
@@ -128,13 +163,13 @@ pub(super) fn load(
             quota_mode: section.quota_mode,
         },
     };
-    let found = match xds {
+    let found = match &variables.xds {
         Some(files) => reference::read(files, reading.options).map(|policy| Directory {
             policy,
             notices: Vec::new(),
             watched: Vec::new(),
         }),
-        None => read(&section.directory, reading),
+        None => read(&section.directory, variables.runtime_root.as_ref(), reading),
     };
     match found {
         Ok(mut directory) => {
@@ -234,6 +269,31 @@ impl Walk {
                      files, and check its permissions"
                 );
                 self.errors.push(error_at(path, why));
+            }
+        }
+    }
+
+    /// Visits what a [`RuntimeRoot`] selects in `parent`, apart from the directory `name` itself.
+    fn beside(&mut self, parent: &Path, name: &str, depth: usize) {
+        let prefix = format!("{name}.");
+        // The parent can hold unrelated files, such as logs, whose changes must cause no reload.
+        self.watched.push(watch::starting_with(parent, &prefix));
+        let entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
+        for entry in BTreeSet::from_iter(entries.map(|entry| entry.file_name())) {
+            let text = entry.to_string_lossy();
+            if text.starts_with(&prefix) {
+                self.entry(parent.join(&entry), &text, depth);
+            }
+        }
+        // Each dot in the name also matches a slash.
+        for (at, _) in name.match_indices('.') {
+            let inner = parent.join(&name[..at]);
+            let rest = &name[at + 1..];
+            if inner.join(rest).is_dir() {
+                self.directory(&inner.join(rest), depth + 2);
+            }
+            if inner.is_dir() {
+                self.beside(&inner, rest, depth + 1);
             }
         }
     }

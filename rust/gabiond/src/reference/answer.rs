@@ -25,6 +25,7 @@ use smallvec::SmallVec;
 use super::Process;
 use super::stats::{Series, Stats};
 use crate::metadata;
+use crate::overrides::Multiple;
 use crate::protocol::{
     Code, DescriptorStatus, RateLimit, RateLimitDescriptor, RateLimitRequest, RateLimitResponse,
 };
@@ -42,6 +43,28 @@ pub(crate) struct Active<'p> {
     /// `None` if gabiond only serves that service's rule files, without its environment variables.
     /// Less of the response is then changed.
     pub(crate) process: Option<&'static Process>,
+}
+
+impl Active<'_> {
+    /// Whether the month of a limit override is a calendar month.
+    pub(crate) fn has_calendar_months(&self) -> bool {
+        self.process.is_some_and(|process| process.calendar_months)
+    }
+
+    /// The override of several units that a descriptor has, if `rule` is the counter of overrides.
+    #[inline]
+    pub(crate) fn multiple(
+        &self,
+        request: &RateLimitRequest,
+        descriptor: usize,
+        rule: RuleIdx,
+    ) -> Option<Multiple> {
+        if self.rules.rule(rule).is_some() {
+            return None;
+        }
+        let stated = request.descriptors.get(descriptor)?.limit?;
+        Multiple::of(stated, self.has_calendar_months())
+    }
 }
 
 /// What one rule or limit override found for one descriptor.
@@ -188,7 +211,8 @@ impl Reference {
             let status = &mut response.statuses[outcome.descriptor];
             // A status that also involves a native rule is left unchanged.
             if group.len() == 1 {
-                limit.correct(status, policy, outcome, now);
+                let multiple = policy.multiple(request, outcome.descriptor, outcome.rule);
+                limit.correct(status, policy, outcome, multiple, now);
             }
             if limit.plan.is_none() {
                 continue;
@@ -268,6 +292,7 @@ impl Limit {
         status: &mut DescriptorStatus,
         policy: Active<'_>,
         outcome: &Outcome,
+        multiple: Option<Multiple>,
         now: ClusterTime,
     ) {
         let Some(plan) = &self.plan else {
@@ -290,6 +315,11 @@ impl Limit {
         let limit = status
             .current_limit
             .get_or_insert_with(|| shown.limit(outcome.limit));
+        let mut rest_ns = plan.epoch_rest_ns(now);
+        if let Some(multiple) = multiple {
+            multiple.describe(limit);
+            rest_ns = multiple.period.rest_ns(rest_ns);
+        }
         if policy.process.is_some()
             || self.rule.entry.shadow
             || self.rule.entry.global_shadow
@@ -309,7 +339,7 @@ impl Limit {
         }
         // The service always reports the time to the end of the current window.
         if plan.is_fixed_window() {
-            let seconds = plan.epoch_rest_ns(now).div_ceil(1_000_000_000);
+            let seconds = rest_ns.div_ceil(1_000_000_000);
             status.duration_until_reset.get_or_insert_default().seconds =
                 i64::try_from(seconds).unwrap_or(i64::MAX);
         }

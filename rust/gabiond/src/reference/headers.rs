@@ -65,7 +65,7 @@ fn per_unit(statuses: &[DescriptorStatus], headers: &mut Vec<HeaderValue>) {
             status
                 .current_limit
                 .as_ref()
-                .is_some_and(|limit| limit.unit() == unit)
+                .is_some_and(|limit| limit.unit() == unit && limit.unit_multiplier.is_none())
         });
         if let Some(status) = nearest(of_unit) {
             let remaining = status.limit_remaining.into();

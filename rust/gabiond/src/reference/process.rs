@@ -17,7 +17,7 @@ use super::env::{Env, error};
 use super::prometheus::Prometheus;
 use super::stats::Stats;
 use super::statsd::Statsd;
-use crate::config::Variables;
+use crate::config::{RuntimeRoot, Variables};
 use crate::limits::{CONNECTION_TIME_MAX_NS, CONNECTION_TIME_MIN_NS};
 use crate::options::{DEFAULT_ROOT, Options};
 
@@ -30,6 +30,8 @@ pub(crate) struct Process {
     pub(super) exact: bool,
     /// The `GABION_*` variables that the reference service's imply.
     settings: Vec<Derived>,
+    /// Set if files beside the directory of the rules are read too.
+    runtime_root: Option<RuntimeRoot>,
     /// Names the variables that have no effect.
     pub(crate) notes: Vec<String>,
     /// The tracing filter for `LOG_LEVEL`; `None` leaves gabiond's default.
@@ -107,6 +109,7 @@ impl Process {
     /// Adds the derived settings; `GABION_*` variables take precedence.
     pub(crate) fn apply(&self, variables: &mut Variables) {
         variables.xds = self.options.xds.as_ref().map(|xds| xds.files());
+        variables.runtime_root.clone_from(&self.runtime_root);
         for Derived { name, value, .. } in &self.settings {
             variables.set_default(name, value);
         }
@@ -144,10 +147,14 @@ impl Process {
         } else {
             directory = env.get("RUNTIME_ROOT").map_or(directory, PathBuf::from);
             directory.push(env.text("RUNTIME_SUBDIRECTORY", "").trim_start_matches('/'));
-            directory.push(
-                env.text("RUNTIME_APPDIRECTORY", "config")
-                    .trim_start_matches('/'),
-            );
+            let name = env.text("RUNTIME_APPDIRECTORY", "config");
+            let name = name.trim_start_matches('/');
+            const WATCH: &str = "RUNTIME_WATCH_ROOT";
+            let reads_root = !env.has(&[WATCH]) || env.flag(WATCH)?;
+            if reads_root && !env.has(&["GABION_REFERENCE_DIRECTORY"]) {
+                self.runtime_root = RuntimeRoot::new(&directory, name);
+            }
+            directory.push(name);
         }
         // The setting is required even with xDS, whose resources then replace the directory.
         self.set("REFERENCE_DIRECTORY", directory.display(), "RUNTIME_ROOT");

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use gabion_observe::unmatched::Sender;
 use gabion_pipeline::{Entry, ReferenceMode};
-use gabion_rule::OverrideUnit;
+use gabion_rule::OverridePeriod;
 use smallvec::SmallVec;
 
 use crate::limiter::attributes::{All, Attributes};
@@ -42,7 +42,7 @@ pub struct LimitOverride {
     /// The hits in each fixed window.
     pub hits: u32,
     /// The length of a window.
-    pub unit: OverrideUnit,
+    pub period: OverridePeriod,
 }
 
 /// What limits a descriptor.

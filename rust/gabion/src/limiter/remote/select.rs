@@ -5,7 +5,7 @@ use gabion_observe::overrides::Override;
 use gabion_observe::unmatched::Unmatched;
 use gabion_pipeline::stats::Cause;
 use gabion_pipeline::{self as pipeline, Batch, Cost, Entry, Matched, Selector};
-use gabion_rule::{Applies, Counted, Dropped, RuleIdx, Scan};
+use gabion_rule::{Applies, Counted, Dropped, RuleIdx, Scan, overrides};
 use gabion_support::throttle::Throttle;
 
 use super::budget;
@@ -138,15 +138,21 @@ impl<'s> Selecting<'s> {
     /// The counter of a limit override; `None` if the table has no counters for overrides.
     fn counter_of(&self, limit: LimitOverride, entries: &[Entry<'_>]) -> Option<Applies> {
         let ruleset = &self.policy.ruleset;
-        let rule = self.policy.override_index(limit.unit)?;
+        let period = limit.period;
+        let rule = self.policy.override_index(period.unit())?;
         let wanted = Override {
-            unit: limit.unit,
+            unit: period.unit(),
             limit: Some(limit.hits),
             domain: self.call.domain,
             entries,
         };
         let table = ruleset.counters.as_deref()?;
-        let (key, _) = wanted.keys(&ruleset.hasher, table, rule, self.services.clock.now());
+        let now = self.services.clock.now();
+        let key = if period.is_whole() {
+            wanted.keys(&ruleset.hasher, table, rule, now).0
+        } else {
+            overrides::key_in_window(&ruleset.hasher, period, now, wanted.domain, entries)
+        };
         Some(Applies {
             rule,
             key,

@@ -86,6 +86,42 @@ fn an_override_applies_without_a_rule_and_reports_its_unit() {
     }
 }
 
+// spec: rule-30
+#[test]
+fn an_override_counts_and_reports_a_period_of_several_units() {
+    let member = Member::start(&format!("{RULES}response_headers: [always, all]\n"));
+    member.expect("edge ip=a@2/12xHOUR", "override:day 1");
+    // The same period in other units has the same counter, and other periods have their own.
+    member.expect("edge ip=a@2/720xMINUTE", "override:day 0");
+    member.expect("edge ip=a@2/8xHOUR", "override:day 1");
+    member.expect("edge ip=a@2/DAY", "override:day 1");
+    member.expect("edge ip=a@2/1xDAY", "override:day 0");
+    let answer = member.expect("edge ip=a@2/12xHOUR", "override:day 0 OVER");
+    assert_eq!(limit(&answer), (2, Unit::Hour));
+    let reported = answer.statuses[0].current_limit.as_ref().unwrap();
+    assert_eq!(reported.unit_multiplier, Some(12));
+    headers(&answer)["ratelimit-policy"].assert_contains("w=43200");
+
+    // No unit has windows of these lengths, so the rule applies.
+    member.expect("edge ip=a@1/0xMINUTE", "ip 2");
+    member.expect("edge ip=a@1/2xYEAR", "ip 1");
+    assert_eq!(member.snapshot()["fail_open"]["override_ignored"], 2);
+}
+
+#[test]
+fn an_override_of_several_units_admits_again_when_its_window_ends() {
+    let member = Member::start(RULES);
+    let call = "edge ip=a@1/2xSECOND";
+    let denial = until("a denial", || {
+        Some(member.hit(call)).filter(|answer| answer.overall_code() == OVER)
+    });
+    let wait = reset(&denial);
+    assert!((1..=2).contains(&wait), "{wait}");
+    assert_eq!(headers(&denial)["retry-after"], wait.to_string());
+    std::thread::sleep(std::time::Duration::from_secs(wait.unsigned_abs()));
+    assert_eq!(member.code(call), OK);
+}
+
 #[test]
 fn overrides_can_be_switched_off() {
     let member = Member::start(&format!("{RULES}storage: {{override_cardinality: 0}}\n"));

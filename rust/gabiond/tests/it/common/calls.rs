@@ -10,7 +10,7 @@ pub const OK: Code = Code::Ok;
 pub const OVER: Code = Code::OverLimit;
 
 /// Parses `DOMAIN[*HITS]` followed by descriptors, each `key=value,...[@LIMIT/UNIT][*HITS]`.
-/// A descriptor that starts with `-` is a refund.
+/// A descriptor that starts with `-` is a refund. A unit can have a multiplier, as in `10xMINUTE`.
 pub fn call(text: &str) -> RateLimitRequest {
     let mut words = text.split(' ').map(|word| match word.split_once('*') {
         Some((word, hits)) => (word, Some(hits.parse::<u64>().unwrap())),
@@ -26,9 +26,13 @@ pub fn call(text: &str) -> RateLimitRequest {
         let mut one = descriptor(&Vec::from_iter(entries.map(|e| e.split_once('=').unwrap())));
         one.hits_addend = hits;
         one.is_negative_hits = refund.is_some();
-        one.limit = limit.split_once('/').map(|(n, unit)| RateLimitOverride {
-            requests_per_unit: n.parse().unwrap(),
-            unit: RateLimitUnit::from_str_name(unit).unwrap().into(),
+        one.limit = limit.split_once('/').map(|(n, period)| {
+            let (multiplier, unit) = period.split_once('x').unwrap_or(("", period));
+            RateLimitOverride {
+                requests_per_unit: n.parse().unwrap(),
+                unit: RateLimitUnit::from_str_name(unit).unwrap().into(),
+                unit_multiplier: multiplier.parse().ok(),
+            }
         });
         request.descriptors.push(one);
     }

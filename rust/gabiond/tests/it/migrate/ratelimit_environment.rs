@@ -9,6 +9,7 @@ use std::time::Duration;
 use gabion_server::protocol::{descriptor, request};
 use gabion_testkit::member::{Ports, launch};
 use gabion_testkit::process::Process;
+use gabion_testkit::wait::wait_for;
 use serde_json::{Value, json};
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
@@ -154,6 +155,89 @@ async fn a_statistic_is_not_named_after_a_credential() {
     let stats = http_get(port(&process, "DEBUG_PORT"), "/stats").1;
     assert!(stats.contains("rate_limit.d.k_***"), "{stats}");
     assert!(!stats.contains("example_live"), "{stats}");
+}
+
+/// The limit on the key `k` in a domain, or null.
+fn limit_in(ports: &Ports, domain: &str) -> Value {
+    let call = json!({"domain": domain, "descriptors": [{"entries": [{"key": "k"}]}]});
+    let (_, answer) = http_post(ports.get("json").unwrap(), "/json", &call.to_string());
+    let answer: Value = serde_json::from_str(&answer).unwrap();
+    answer["statuses"][0]["currentLimit"]["requestsPerUnit"].clone()
+}
+
+fn daily(domain: &str, limit: u32) -> String {
+    let limit = json!({"unit": "day", "requests_per_unit": limit});
+    json!({"domain": domain, "descriptors": [{"key": "k", "rate_limit": limit}]}).to_string()
+}
+
+#[tokio::test]
+async fn files_beside_the_directory_are_read_unless_the_root_is_not_watched() {
+    for (env, expected) in [
+        ("", json!([3, 4, 5, null, null])),
+        (
+            "RUNTIME_WATCH_ROOT=false",
+            json!([3, null, null, null, null]),
+        ),
+        (
+            "RUNTIME_APPDIRECTORY=config.d",
+            json!([null, null, 5, null, null]),
+        ),
+        (
+            "RUNTIME_APPDIRECTORY=x.y",
+            json!([null, null, null, null, 7]),
+        ),
+    ] {
+        let dir = Scratch::new();
+        dir.file("config.yaml", &daily("beside", 4));
+        dir.file("config.d/a.yaml", &daily("below", 5));
+        dir.file("configs.yaml", &daily("other", 6));
+        dir.file("x/y.yaml", &daily("dotted", 7));
+        let (_process, ports) = start(&dir, "ratelimit", env).await;
+        let domains = ["d", "beside", "below", "other", "dotted"];
+        let limits = domains.map(|domain| limit_in(&ports, domain));
+        assert_eq!(json!(limits), expected, "{env}");
+    }
+}
+
+#[tokio::test]
+async fn files_without_their_directory_are_served_and_followed() {
+    let dir = Scratch::new();
+    dir.file("limits/config.yaml", &daily("a", 4));
+    let (_process, ports) = start(&dir, "ratelimit", "RUNTIME_SUBDIRECTORY=limits").await;
+    assert_eq!(limit_in(&ports, "a"), 4);
+    dir.replace("limits/config.yaml", &daily("a", 5));
+    wait_for("the edit", || limit_in(&ports, "a") == 5);
+    dir.file("limits/config.more.yaml", &daily("b", 6));
+    wait_for("the new file", || limit_in(&ports, "b") == 6);
+    dir.file("limits/config/c.yaml", &daily("c", 7));
+    wait_for("the new directory", || limit_in(&ports, "c") == 7);
+}
+
+#[tokio::test]
+async fn a_json_call_can_multiply_its_unit() {
+    let dir = Scratch::new();
+    let (_process, ports) = start(&dir, "ratelimit", "").await;
+    let limit = json!({"requestsPerUnit": 5, "unit": "SECOND", "unitMultiplier": 2});
+    let descriptor = json!({"entries": [{"key": "k", "value": "x"}], "limit": limit});
+    let call = json!({"domain": "d", "descriptors": [descriptor]});
+    let (_, answer) = http_post(ports.get("json").unwrap(), "/json", &call.to_string());
+    let answer: Value = serde_json::from_str(&answer).unwrap();
+    assert_eq!(answer["statuses"][0]["currentLimit"], limit);
+    let reset = &answer["statuses"][0]["durationUntilReset"];
+    assert!(reset == "1s" || reset == "2s", "{reset}");
+}
+
+#[tokio::test]
+async fn the_variables_of_calendar_years_weeks_and_streams_are_named_as_unused() {
+    let dir = Scratch::new();
+    let env = "USE_CALENDAR_MONTH_RATE_LIMIT=true RUNTIME_WATCH_ROOT=true \
+               USE_CALENDAR_YEAR_RATE_LIMIT=true YEAR_RATE_LIMIT_START_MONTH=April \
+               WEEK_RATE_LIMIT_RESET_DAY=Monday GRPC_MAX_CONCURRENT_STREAMS=9";
+    let (process, _) = start(&dir, "ratelimit", env).await;
+    process.log_line(
+        "no effect: GRPC_MAX_CONCURRENT_STREAMS, USE_CALENDAR_YEAR_RATE_LIMIT, \
+         WEEK_RATE_LIMIT_RESET_DAY, YEAR_RATE_LIMIT_START_MONTH",
+    );
 }
 
 #[tokio::test]

@@ -32,6 +32,7 @@ impl RateLimitService for Echo {
                 name: "bench".into(),
                 requests_per_unit: 1_000,
                 unit: Unit::Minute.into(),
+                unit_multiplier: None,
             }),
             limit_remaining: 999,
             duration_until_reset: Some(Default::default()),
