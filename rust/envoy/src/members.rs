@@ -93,6 +93,12 @@ impl Hosted {
         recent.filter(|entry| entry.is_change).cloned().collect()
     }
 
+    /// Whether a filter has had a request. Until then Envoy may be starting, even if its listeners
+    /// come in several updates.
+    fn has_served(&self) -> bool {
+        self.filters.values().any(|entry| entry.gate.is_active())
+    }
+
     /// Lets later filters with the same text reuse this version instead of parsing it.
     fn remember(&mut self, version: &Arc<Version>) {
         self.known
@@ -155,6 +161,8 @@ impl Filter {
             }
         } else if started.is_ok() && !is_running {
             started = validate(&version);
+        } else if started.is_ok() && is_change && with_hosted(name, |hosted| hosted.has_served()) {
+            started = check_lists(&version);
         }
         // This comes before the error is returned, or a rejected filter would keep an unused member
         // running for ever.
@@ -261,14 +269,23 @@ fn version_of(name: &str, text: &[u8]) -> Result<Arc<Version>, String> {
 }
 
 /// Checks a configuration while Envoy only validates, and logs the warnings that a member would log
-/// at its start. It refuses to lose quotas, which a start cannot do, since Envoy must then serve.
+/// at its start. It refuses to lose quotas or to run without a local list, which a start cannot do,
+/// since Envoy must then serve.
 fn validate(version: &Arc<Version>) -> Result<(), String> {
     let config = Selection::of([version]).join()?;
     config.check_counter_secret()?;
-    for notice in config.notices.iter().chain(&config.check_lookups()) {
+    for notice in config.notices.iter().chain(&config.check_lookups()?) {
         tracing::warn!(event = "config_warning", "{notice}");
     }
     Ok(())
+}
+
+/// Refuses a change to a running member that would leave a lookup without its local list.
+fn check_lists(version: &Version) -> Result<(), String> {
+    match with_hosted(&version.name, |hosted| hosted.member.clone()) {
+        Some(member) => member.check_lists(&version.config.member),
+        None => Ok(()),
+    }
 }
 
 /// Starts a member with one filter's configuration. In a hot restart, this blocks for up to

@@ -215,7 +215,7 @@ impl Store {
         // Each candidate comes with whether it is this lookup's, and so needs no check.
         let mut all = Vec::from_iter(own.map(|found| (found, true)));
         for stem in self.directory.stems() {
-            let is_ours = stem.starts_with(&self.name) || stem == self.stem_of_0_3;
+            let is_ours = self.is_ours(&stem);
             if stem != self.stem && (is_ours || stem.contains(&self.reading)) {
                 all.extend(self.open_other(&stem).map(|found| (found, is_ours)));
             }
@@ -229,6 +229,20 @@ impl Store {
         let mut all = all.into_iter();
         let (found, _) = all.find(|(found, is_ours)| *is_ours || pass(&found.entries))?;
         Some(found)
+    }
+
+    /// Whether the files with this stem are this lookup's, under any settings.
+    fn is_ours(&self, stem: &str) -> bool {
+        stem.starts_with(&self.name) || stem == self.stem_of_0_3
+    }
+
+    /// Whether a directory has a copy that [`Store::best`] would consider. No file is opened, since
+    /// a master that runs as root must not map what its workers can write.
+    pub(super) fn has_candidate_in(&self, directory: &Directory) -> bool {
+        directory.stems().iter().any(|stem| {
+            let is_candidate = self.is_ours(stem) || stem.contains(&self.reading);
+            is_candidate && directory.file(stem, "list").path().is_file()
+        })
     }
 
     fn open_other(&self, stem: &str) -> Option<Found> {

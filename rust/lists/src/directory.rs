@@ -44,6 +44,15 @@ fn create(path: &Path) -> io::Result<File> {
     options.write(true).create(true).mode(0o600).open(path)
 }
 
+/// What decides where the workers of nginx keep their copies, for their master to look there.
+#[derive(Debug)]
+pub struct Workers {
+    /// The id of their user.
+    pub user: u32,
+    /// The state directory that their environment provides.
+    pub state_directory: Option<PathBuf>,
+}
+
 /// The outcome of [`Directory::lock`].
 pub(super) enum Lock {
     /// Closing the file releases it.
@@ -67,10 +76,19 @@ impl Directory {
     /// Chooses the directory: a private one in `copy_dir`, or else the one that systemd provides,
     /// or else one in `/var/tmp`, which outlasts a reboot.
     pub(super) fn new(copy_dir: Option<&Path>) -> Self {
+        Self::choose(copy_dir, user(), state_directory::provided().as_deref())
+    }
+
+    /// The directory that [`Directory::new`] chooses in those workers.
+    pub(super) fn of_workers(copy_dir: Option<&Path>, workers: &Workers) -> Self {
+        Self::choose(copy_dir, workers.user, workers.state_directory.as_deref())
+    }
+
+    fn choose(copy_dir: Option<&Path>, user: u32, state: Option<&Path>) -> Self {
         // The name has the user's id, so that a volume that is mounted for all users can hold a
         // private directory for each.
-        let private = format!("gabion-lookups-{}", user());
-        Directory(match (copy_dir, state_directory::provided()) {
+        let private = format!("gabion-lookups-{user}");
+        Directory(match (copy_dir, state) {
             (Some(parent), _) => parent.join(private),
             (None, Some(state)) => state.join("lookups"),
             (None, None) => Path::new("/var/tmp").join(private),

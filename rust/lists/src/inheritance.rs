@@ -115,7 +115,7 @@ fn declarers<'r>(rules: &'r RuleTable, attribute: &Attribute) -> BTreeSet<&'r st
 /// The first choice has the same name, has been loaded, and has the same kind of keys (texts or
 /// networks). The second choice is any lookup that read the same source in the same way, as after a
 /// rename.
-fn predecessor<'r>(
+pub(super) fn predecessor<'r>(
     lookup: Followed<'_>,
     rules: &RuleTable,
     before: &'r RuleTable,

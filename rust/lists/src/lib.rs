@@ -7,7 +7,7 @@
 //!   against one policy.
 //! - Records: `staleness` and `former` keep what usage exports need, and `log` writes messages.
 //! - Following: `follower` keeps one lookup's entries until it has better entries.
-//! - Entry points: [`Followers`], [`inherit`], [`load_once`] and [`statuses`].
+//! - Entry points: [`Followers`], [`inherit`], [`check_usable`], [`load_once`] and [`statuses`].
 
 #![forbid(unsafe_code)]
 
@@ -25,6 +25,7 @@ mod reader;
 mod report;
 mod staleness;
 mod text;
+mod usable;
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
@@ -40,6 +41,7 @@ use gabion_support::heap;
 use gabion_support::sync::lock;
 use serde_json_path::JsonPath;
 
+pub use directory::Workers;
 use feed::Feed;
 use follower::Follower;
 pub use follower::GRACE;
@@ -49,6 +51,7 @@ pub use log::WITHOUT_COPY;
 pub use once::{Loaded, Sources, load_once, problems};
 pub use report::{LookupStatus, failures, json, report_invalid_limit, statuses};
 use staleness::Staleness;
+pub use usable::check_usable;
 
 /// How often a thread checks its source and the copies on disk.
 const TICK: Duration = gabion_support::watch::EVERY;

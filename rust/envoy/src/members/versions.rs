@@ -29,7 +29,7 @@ pub(super) use transition::Transition;
 /// version, and an edit of a `rules_file` makes a new one.
 pub(super) struct Version {
     /// The `filter_name`, which is also the member's name.
-    name: String,
+    pub(super) name: String,
     pub(super) text: Arc<[u8]>,
     pub(super) config: Config,
     domains: BTreeSet<String>,

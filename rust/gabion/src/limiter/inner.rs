@@ -10,11 +10,12 @@ use std::time::{Duration, Instant};
 use gabion_admin::api::{Descriptor, Response};
 use gabion_admin::instance::Instance;
 use gabion_admin::metrics::Scrape;
+use gabion_lists::check_usable;
 use gabion_observe::events::Event;
 use gabion_observe::sampling::{Samples, is_due};
 use gabion_observe::unmatched::Sender;
 use gabion_observe::values::ValueCounts;
-use gabion_rule::Rule;
+use gabion_rule::{Rule, RuleTable};
 use gabion_support::sync::lock;
 use serde_json::Value;
 
@@ -96,6 +97,10 @@ impl Inner {
         sender: Sender,
     ) -> Result<Self, Error> {
         let (rules, setup) = loaded;
+        // A proxy must serve, so it starts without a list and reports the fault.
+        if sender == Sender::Program {
+            check_usable(&rules.table, None, None).map_err(Error::Policy)?;
+        }
         options.remedy.get_or_insert(remedy);
         let reporter = Reporter::new(samples, sender);
         let decider = Decider::start(options, setup, reporter, |reporter, resources| {
@@ -249,8 +254,18 @@ impl Inner {
         Ok(applied.to_string())
     }
 
+    /// Checks that each local list of these rules would have entries after a reload.
+    pub(super) fn check_lists(&self, rules: &RuleTable) -> Result<(), String> {
+        let active = self.runtime.engine().policy();
+        check_usable(rules, Some(&active.ruleset.rules), None)
+    }
+
     fn activate(&self, loaded: Loaded) -> Result<Applied, Error> {
         let (rules, setup) = loaded;
+        // A proxy checks each filter's lists by itself, so that one filter holds back no other.
+        if self.reporter.sender == Sender::Program {
+            self.check_lists(&rules.table).map_err(Error::Policy)?;
+        }
         self.decider.activate(setup, |resources, before| {
             Policy::new(rules, resources, Some(before)).labelled_in(&self.reporter.labels)
         })

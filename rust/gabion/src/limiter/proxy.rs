@@ -156,6 +156,20 @@ impl Member {
         Ok(Member { limiter, started })
     }
 
+    /// Checks that each local list of `config` would have entries if this member took it. A reload
+    /// leaves that check to the proxy, which knows whether it is still starting.
+    ///
+    /// # Errors
+    /// A file gives no entries, and the member has neither earlier entries nor a saved copy.
+    pub fn check_lists(&self, config: &Config) -> Result<(), String> {
+        // This spares the proxy's main thread from compiling most policies again.
+        if !config.follows_lists() {
+            return Ok(());
+        }
+        let (rules, _) = config.check().map_err(|why| why.to_string())?;
+        self.0.check_lists(&rules.table)
+    }
+
     /// Decides a request without blocking. `value` returns an attribute by its name. A rule that
     /// matches whole descriptors applies if all its keys have a value.
     #[inline]

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use gabion_lists::check_usable;
 use gabion_observe::sampling::{Samples, is_due};
 use gabion_observe::unmatched::Sender;
 use gabion_observe::verdict_log::DenialQueue;
@@ -168,6 +169,7 @@ impl<R: Send + Sync + 'static> Limiter<R> {
             setup,
             responder,
         } = configuration;
+        check_usable(&rules, None, None).map_err(Error::Policy)?;
         let rules = rules_of(rules, flags, &setup);
         let denial_queue = Arc::new(DenialQueue::new(denials_per_second));
         let reporter = Reporter {
@@ -196,6 +198,7 @@ impl<R: Send + Sync + 'static> Limiter<R> {
             setup,
             responder,
         } = configuration;
+        check_usable(&rules, Some(self.policy().rules()), None).map_err(Error::Policy)?;
         let rules = rules_of(rules, flags, &setup);
         self.decider.activate(setup, |resources, before| Policy {
             limits: policy::Policy::new(rules, resources, Some(&before.limits)),

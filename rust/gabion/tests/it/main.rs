@@ -6,6 +6,7 @@ mod counter_keys;
 mod exact;
 mod layer;
 mod limiter;
+mod lists;
 mod manual;
 mod proxy;
 mod queues;

@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use gabion_lists::{Loaded, Sources, load_once};
+use gabion_lists::{Loaded, Sources, check_usable, load_once};
 use gabion_observe::events::receiver_problem;
 use gabion_observe::masking::{Disclosure, masked_rule, masked_value};
 use gabion_rule::policy::{Policy, policy_to_yaml};
@@ -89,6 +89,7 @@ impl Check {
         if let Some(expanded) = expanded {
             return Ok(expanded);
         }
+        check_usable(&config.rules, None, None)?;
         let mut lines = notes(&config);
         lines.extend(masked_labels(&config.rules, config.observe.values));
         lines.extend(lookups(&config));
@@ -174,8 +175,8 @@ pub(super) fn descriptions(
     })
 }
 
-/// Loads the lookups (lists of keys that rules consult) that are in files. A failure is only a
-/// warning, since a member starts with a bad source, on its last good copy.
+/// Loads the lookups (lists of keys that rules consult) that are in files. A failure that
+/// `check_usable` has let pass is only a warning, since a member starts on a copy or the good rows.
 fn lookups(config: &Config) -> Vec<String> {
     let mut lines = Vec::new();
     for result in load_once(&config.rules, Sources::Files) {

@@ -10,13 +10,16 @@ use std::sync::Mutex;
 use std::time::Instant;
 
 use gabion_lists::{
-    Followers, Handback, Handoff, Occasion, PATIENCE, PROXY_PATIENCE, inherit, problems,
+    Followers, Handback, Handoff, Occasion, PATIENCE, PROXY_PATIENCE, check_usable, inherit,
+    problems,
 };
 use gabion_rule::RuleTable;
 
 use super::conf::Ready;
 use super::cycle::Process;
-use super::log;
+use super::parser::Conf;
+use super::{log, state_file};
+use crate::config::error::ConfError;
 use crate::lock;
 
 /// What the master has prepared for the workers of the active configuration.
@@ -128,6 +131,25 @@ pub(super) fn hand_over() {
 /// Whether this process follows a configuration's lookups.
 pub(super) fn is_following() -> bool {
     lock(&FOLLOWERS).is_some()
+}
+
+/// Refuses a test or a reload that would leave a lookup without its local list. A start is never
+/// refused, since the site must be served. spec: lkp-6
+pub(super) fn check(
+    cf: &Conf<'_>,
+    rules: &RuleTable,
+    previous: Option<&Ready>,
+) -> Result<(), ConfError> {
+    let before = previous.map(|old| &*old.catalog.table);
+    if before.is_none() && !Process::now().is_testing {
+        return Ok(());
+    }
+    if let (Some(before), Some(prepared)) = (before, &*lock(&PREPARED)) {
+        // The workers may have entries that they could not save on disk.
+        prepared.handoff.restore(before);
+    }
+    check_usable(rules, before, Some(&state_file::workers(cf)))
+        .map_err(|why| ConfError::new("gabion_rules_file", "", why.replace('\n', "; ")))
 }
 
 /// Under `nginx -t`, the warnings about the files of lookups.

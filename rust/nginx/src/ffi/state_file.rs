@@ -12,6 +12,7 @@ use std::sync::LazyLock;
 
 use gabion_admit::period::length_ns;
 use gabion_driver::{StateFile, companions, create_directory};
+use gabion_lists::Workers;
 use gabion_support::state_directory;
 use ngx::core::{CoreModuleMainConf as _, NgxCoreModule};
 use ngx::ffi::{ngx_array_push, ngx_str_t};
@@ -60,6 +61,21 @@ pub(super) fn by_default(cf: &Conf<'_>) -> StateFile {
     let conf_file = unsafe { (*cf.raw().cycle).conf_file };
     let conf_file = String::from_utf8_lossy(conf_file.as_bytes());
     StateFile::by_default(&directory, "nginx", &conf_file)
+}
+
+/// The user and the state directory that the workers of this configuration will have.
+pub(super) fn workers(cf: &Conf<'_>) -> Workers {
+    // SAFETY: a configuration's cycle outlives its parser.
+    let cycle = unsafe { &*cf.raw().cycle };
+    let user = match NgxCoreModule::main_conf(cycle) {
+        // Only a master that runs as root gives its workers another user.
+        Some(core) if is_root() && core.master != 0 => core.user,
+        _ => rustix::process::geteuid().as_raw(),
+    };
+    Workers {
+        user,
+        state_directory: FROM_ENVIRONMENT.clone(),
+    }
 }
 
 /// Lets the workers of a new configuration write the default state file. For the master.

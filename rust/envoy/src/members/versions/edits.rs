@@ -18,7 +18,7 @@ use gabion::proxy::{Config, Source};
 use gabion_support::sync::lock;
 
 use super::{Selection, conflicts};
-use crate::members::{reconciler, with_hosted};
+use crate::members::{check_lists, reconciler, with_hosted};
 
 /// Returns the closure that makes a member's configuration at each reload. `is_new` means that the
 /// member runs another selection so far, so the first reload must apply even if an edit is refused.
@@ -153,6 +153,11 @@ fn check(old: &Selection, new: &Selection) -> Result<Config, String> {
             if may_conflict {
                 conflicts::check_domains(edited, other, false)?;
             }
+        }
+    }
+    for (before, edited) in old.versions.iter().zip(&new.versions) {
+        if !Arc::ptr_eq(before, edited) {
+            check_lists(edited)?;
         }
     }
     // An edit can give a standby, which had no rules in effect, a domain of its own.

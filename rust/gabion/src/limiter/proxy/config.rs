@@ -18,6 +18,7 @@ use std::sync::Arc;
 use gabion_driver::StateFile;
 use gabion_lists as lookups;
 use gabion_observe::masking::Disclosure;
+use gabion_rule::lists::followed;
 use gabion_rule::policy::{MapReader, Policy, Problems};
 use gabion_rule::price::Price;
 use gabion_rule::{Rule, RuleTable};
@@ -179,7 +180,7 @@ impl Config {
     }
 
     /// Compiles the policy, and checks that its counters fit the table's size.
-    fn check(&self) -> Result<Loaded, Error> {
+    pub(super) fn check(&self) -> Result<Loaded, Error> {
         let (rules, setup) = self
             .settings()
             .prepare(self.policy.clone(), String::new())?;
@@ -191,11 +192,18 @@ impl Config {
 
     /// Reads the files of its lookups, which are the lists by which a policy maps one value to
     /// another. Returns what is wrong or doubtful in them.
-    pub fn check_lookups(&self) -> Vec<String> {
-        match self.check() {
-            Ok((rules, _)) => lookups::problems(&rules.table),
-            Err(why) => vec![why.to_string()],
-        }
+    ///
+    /// # Errors
+    /// A file gives no entries, and has no saved copy.
+    pub fn check_lookups(&self) -> Result<Vec<String>, String> {
+        let (rules, _) = self.check().map_err(|why| why.to_string())?;
+        lookups::check_usable(&rules.table, None, None)?;
+        Ok(lookups::problems(&rules.table))
+    }
+
+    /// Whether a lookup follows a file or a URL.
+    pub(super) fn follows_lists(&self) -> bool {
+        followed(&self.policy.attributes).next().is_some()
     }
 
     pub(super) fn started(&self) -> Started {

@@ -29,6 +29,14 @@ fn start(source: &str, files: &Scratch) -> Member {
     member
 }
 
+/// A server that has no list yet, and the source of a lookup that polls it.
+fn failing_server() -> (Server, String) {
+    let server = Server::start();
+    server.answer("HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n");
+    let source = format!("url: '{}', every: 500ms", server.url());
+    (server, source)
+}
+
 fn limit_of(member: &Member, user: &str) -> u32 {
     limit(&member.hit(&format!("d user={user}*0"))).0
 }
@@ -86,13 +94,53 @@ fn check_reports_a_bad_line() {
     let report = check(&config("file: DIR/plans", &files)).unwrap();
     report.assert_contains(r#"note: lookup plan: line 2 maps "ann" to "5""#);
     files.replace("plans", "id,user_id,plan\n1,ann,5\n");
-    let report = check(&config("file: DIR/plans", &files)).unwrap();
-    report.assert_contains("plans:1: its keys could be in column id or user_id; set key_column");
+    let error = check(&config("file: DIR/plans", &files)).unwrap_err();
+    error.assert_contains("plans:1: its keys could be in column id or user_id; set key_column");
     let error = check(&config("file: a, entries: prefixes", &files)).unwrap_err();
     error.assert_contains("entries: it is no JSONPath");
     let error = check(&config("file: a, every: 1s", &files)).unwrap_err();
     error.assert_contains("g.yaml:1:");
     error.assert_contains("every: it requires url");
+}
+
+// spec: lkp-6
+#[test]
+fn a_file_without_entries_or_a_copy_fails_a_check_a_start_and_a_reload() {
+    let files = directory(&[("empty", ""), ("page", "<html>")]);
+    let without_lookup = "limits: [{name: anyone, domain: d, by: user, rate: 2r/h}]\n";
+    let member = Member::start(without_lookup);
+    for (file, reason) in [
+        ("missing", "cannot be read"),
+        ("empty", "it has no keys"),
+        ("page", "HTML"),
+    ] {
+        let config = format!("{PORTS}{}", config(&format!("file: DIR/{file}"), &files));
+        let expected = ["lookup plan has no usable list and no saved copy", reason];
+        check(&config).unwrap_err().assert_contains_all(&expected);
+        failure(&[text(&files.file("gabiond.yaml", &config))]).assert_contains_all(&expected);
+        member.put(&config);
+        let (status, _, body) = member.send("POST", "/reload", "");
+        assert_eq!(status, 409, "{body}");
+        body.assert_contains_all(&expected);
+        assert_eq!(limit_of(&member, "ann"), 2);
+    }
+    files.replace("page", "ann 5\n");
+    member.post("/reload");
+    wait_for("the list", || limit_of(&member, "ann") == 5);
+}
+
+#[test]
+fn a_check_passes_with_a_saved_copy_an_allowed_empty_list_or_a_url() {
+    let files = directory(&[("plans", "ann 5\n"), ("empty", "")]);
+    check(&config("file: DIR/empty, min_keys: 0", &files)).unwrap();
+    let (_server, url) = failing_server();
+    check(&config(&url, &files)).unwrap();
+    let member = start("file: DIR/plans", &files);
+    // The member reports this only after it has saved the list before it.
+    files.replace("plans", "");
+    fails_with(&member, "it has no keys");
+    let report = check(&config("file: DIR/plans", &files)).unwrap();
+    report.assert_contains("warning: lookup plan: ");
 }
 
 fn ok(headers: &str, body: &str) -> String {
@@ -180,7 +228,8 @@ fn a_certificate_is_verified() {
 #[test]
 fn without_a_copy_a_member_is_not_ready_and_then_only_counts_where_it_has_no_bound() {
     let files = Scratch::new();
-    let member = Member::start(&config("file: DIR/plans", &files));
+    let (server, source) = failing_server();
+    let member = Member::start(&config(&source, &files));
     member.log_line("lookup_failed");
     // A stalled machine may have used up the wait.
     let is_ready = member.get("/readyz").0 == 200;
@@ -189,7 +238,7 @@ fn without_a_copy_a_member_is_not_ready_and_then_only_counts_where_it_has_no_bou
     member.wait_state("/state", "ready");
     assert_eq!(member.admits("d user=ann"), 100);
     assert_eq!(member.metric("gabion_lookup_loaded lookup=plan"), 0.0);
-    files.replace("plans", "ann 5\n");
+    server.answer(ok("", "ann 5\n"));
     member.wait_state("/lookups/0/loaded", true);
     assert_eq!(
         ["d user=ann", "d user=bob"].map(|call| member.admits(call)),

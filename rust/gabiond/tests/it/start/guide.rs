@@ -486,6 +486,7 @@ fn every_option_of_the_documents_is_known_to_the_binary() {
 }
 
 const PLANS: &str = "customer,plan\nacme,pro\n";
+const PROVIDERS: &str = "network,asn\n203.0.113.0/24,64496\n";
 const PLANS_JSON: &str = r#"{"customers": [{"user": "ann", "plan": "pro"}]}"#;
 
 /// Files that configurations in the documents name.
@@ -508,6 +509,7 @@ fn files(scratch: &Scratch) -> Vec<(&'static str, String)> {
         ("plans.txt", "plans.txt", "ann 5r/m\n".to_owned()),
         ("blocked.txt", "blocked.txt", String::new()),
         ("allowed.txt", "allowed.txt", "192.0.2.0/24\n".to_owned()),
+        ("asn.csv", "asn.csv", PROVIDERS.to_owned()),
         ("plans.csv", "plans.csv", PLANS.to_owned()),
         ("plans.json", "plans.json", PLANS_JSON.to_owned()),
         ("customers.txt", "customers.txt", customers),

@@ -70,6 +70,55 @@ fn the_first_request_after_a_reload_has_the_entries_with_or_without_a_disk() {
     }
 }
 
+// spec: lkp-6
+#[test]
+fn a_file_without_entries_or_a_copy_fails_a_test_and_a_reload_but_not_a_start() {
+    let files = files();
+    let backend = Backend::new();
+    let http = config(&files, "file: later, copy_dir: .", "pro: 200r/d", &backend);
+    let error = "lookup plan has no usable list and no saved copy";
+    refused(&http, error);
+    let nginx = Nginx::start("1", &http);
+    nginx.log_line("later: it cannot be read");
+    assert_eq!(limit_of(&nginx, "ann"), 900);
+    let workers = nginx.workers();
+    nginx.signal(nginx.master_pid(), "HUP");
+    nginx.log_line(error);
+    assert_eq!(nginx.workers(), workers);
+
+    files.replace("later", "ann pro\n");
+    wait_for("the list", || limit_of(&nginx, "ann") == 200);
+    // The worker reports this only after it has saved the list before it.
+    files.replace("later", "");
+    nginx.log_line("it has no keys");
+    let (accepted, printed) = check(&http);
+    assert!(accepted && printed.contains("it has no keys"), "{printed}");
+}
+
+// spec: lkp-10
+#[test]
+fn a_block_list_spares_a_proxy_of_realip() {
+    let files = files();
+    let policy = "attributes:
+  blocked:
+    lookup: {from: remote_address, networks: true, values: {127.0.0.0/8: bad, 192.0.2.0/24: bad}}
+limits:
+- {name: b, domain: d, match: request, descriptors: [], only_if: [{blocked: '*'}], mode: deny}";
+    let policy = files.file("policy.yaml", policy);
+    // Trusting every address does not say which are proxies.
+    for (proxies, own_status) in [("127.0.0.1", 200), ("10.1.2.3", 429), ("0.0.0.0/0", 429)] {
+        let http = format!(
+            "gabion_rules_file {}; set_real_ip_from {proxies};",
+            policy.display()
+        );
+        let server = "location /gif { gabion_domain d; empty_gif; }";
+        let nginx = Nginx::start("1", &site(&http, server));
+        assert_eq!(nginx.get("/gif").status, own_status, "{proxies}");
+        let listed = nginx.get_with("/gif", "X-Real-IP: 192.0.2.7\r\n");
+        assert_eq!(listed.status, 429, "{proxies}");
+    }
+}
+
 #[test]
 fn an_old_worker_does_not_judge_a_list_for_the_new_ones() {
     let files = files();

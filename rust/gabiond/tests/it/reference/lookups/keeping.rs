@@ -96,7 +96,8 @@ fn a_member_without_a_copy_uses_the_good_rows() {
 #[test]
 fn a_member_without_a_list_applies_the_highest_tier_and_bans() {
     let files = Scratch::new();
-    let window = tiered("file: DIR/plans", &files);
+    let (_server, source) = failing_server();
+    let window = tiered(&source, &files);
     let plain = window.replace("limit_from: plan, ", "");
     let bucket = window.replace("limit_from: plan", "burst: 1");
     for config in [window, plain, bucket] {
@@ -110,6 +111,7 @@ fn a_member_without_a_list_applies_the_highest_tier_and_bans() {
 #[test]
 fn a_rule_without_its_list_sets_others_aside_only_to_spare_clients() {
     let files = Scratch::new();
+    let (_server, source) = failing_server();
     for (options, admitted) in [
         ("mode: deny, last: true", 2),
         ("rate: 1r/h, replaces: [anyone]", 2),
@@ -117,7 +119,7 @@ fn a_rule_without_its_list_sets_others_aside_only_to_spare_clients() {
         ("rate: 3r/h, replaces: [anyone]", 5),
         ("mode: unlimited, last: true", 5),
     ] {
-        let config = config("file: DIR/plans", &files).replace(
+        let config = config(&source, &files).replace(
             "rate: 1r/h,\n   limit_from: plan, replaces: [anyone]",
             &format!("only_if: [{{plan: '*'}}], {options}"),
         );

@@ -6,7 +6,7 @@ use gabion_envoy_e2e::doors::wire;
 use gabion_testkit::envoy;
 use gabion_testkit::envoy_config::{ANY_PORT, listener, module_filter, route};
 use gabion_testkit::member::free_udp_ports;
-use gabion_testkit::wait::until;
+use gabion_testkit::wait::{until, wait_for};
 use gabion_testkit::{Scratch, port};
 use serde_json::{Value, json};
 
@@ -170,27 +170,75 @@ pub(crate) fn validate(backend: &Backend, listeners: &[Value]) -> (bool, String)
     )
 }
 
-#[test]
-fn a_check_and_a_start_warn_about_a_block_list_that_covers_a_trusted_proxy() {
-    let files = Scratch::new();
-    let yaml = format!(
+/// A policy whose lookup `name` blocks the networks in the file of that name.
+fn blocking(files: &Scratch, name: &str) -> String {
+    format!(
         "attributes:
-  client: {{client_address: {{trusted_proxies: [10.1.2.3]}}}}
-  blocked: {{lookup: {{from: client, file: {:?}, copy_dir: {:?}, networks: true}}}}
+  client: {{client_address: {{trusted_proxies: [127.0.0.1]}}}}
+  {name}: {{lookup: {{from: client, file: {:?}, copy_dir: {:?}, networks: true}}}}
 limits:
-- {{name: b, domain: d, match: request, descriptors: [], only_if: [{{blocked: '*'}}], mode: deny}}",
-        files.file("blocked.txt", "10.0.0.0/8\n"),
+- {{name: b, domain: d, match: request, descriptors: [], only_if: [{{{name}: '*'}}], mode: deny}}",
+        files.0.join(name),
         files.0
-    );
-    let warning = "lookup blocked: it covers the trusted proxy 10.1.2.3";
+    )
+}
+
+fn status_of(proxy: &Proxy, client: &str) -> u16 {
+    proxy.get("/", &[("x-forwarded-for", client)]).status
+}
+
+// spec: lkp-10
+#[test]
+fn a_block_list_spares_a_trusted_proxy_but_not_a_client_behind_it() {
+    let files = Scratch::new();
+    files.file("blocked", "127.0.0.0/8\n203.0.113.0/24\n");
     let backend = Backend::start();
-    let listeners = [plain_listener(ANY_PORT, &yaml)];
-    let (accepted, log) = validate(&backend, &listeners);
-    assert!(accepted && log.contains(warning), "{log}");
-    Proxy::start(&backend.behind(&listeners))
+    let proxy = backend.plain(&blocking(&files, "blocked"));
+    wait_for("the list", || status_of(&proxy, "203.0.113.7") == 429);
+    assert_eq!(proxy.get("/", &[]).status, 200);
+}
+
+// spec: lkp-6
+#[test]
+fn a_missing_list_fails_a_check_but_not_a_start() {
+    let files = Scratch::new();
+    let backend = Backend::start();
+    let yaml = blocking(&files, "blocked");
+    let (accepted, log) = validate(&backend, &[plain_listener(ANY_PORT, &yaml)]);
+    assert!(!accepted && log.contains("has no usable list"), "{log}");
+    let proxy = backend.plain(&yaml);
+    proxy.envoy.process.log_line("lookup_failed");
+    assert_eq!(status_of(&proxy, "203.0.113.7"), 200);
+    files.replace("blocked", "203.0.113.0/24\n");
+    wait_for("the list", || status_of(&proxy, "203.0.113.7") == 429);
+}
+
+#[test]
+fn a_missing_list_fails_an_edit_of_a_rules_file_and_an_update() {
+    let files = Scratch::new();
+    files.file("blocked", "203.0.113.0/24\n");
+    let rules = files.file("policy.yaml", &blocking(&files, "blocked"));
+    let address = port::reserve().unwrap();
+    let settings = "admin_bind: 127.0.0.1:0\n";
+    let yaml = format!("{settings}rules_file: {rules:?}");
+    publish(&files, &[plain_listener(address, &yaml)]);
+    let backend = Backend::start();
+    let proxy = following(&backend, &files);
+    wait_for("the list", || status_of(&proxy, "203.0.113.7") == 429);
+
+    files.replace("policy.yaml", &blocking(&files, "edited"));
+    let refusal = proxy.admin("POST /reload", &[]);
+    assert_eq!(refusal.status, 409);
+    assert!(refusal.body.contains("lookup edited has no usable list"));
+
+    let yaml = settings.to_owned() + &blocking(&files, "updated");
+    publish(&files, &[plain_listener(address, &yaml)]);
+    proxy.wait_for_stat("lds.update_rejected", 1);
+    proxy
         .envoy
         .process
-        .log_line(warning);
+        .log_line("lookup updated has no usable list");
+    assert_eq!(status_of(&proxy, "203.0.113.7"), 429);
 }
 
 #[test]

@@ -93,7 +93,10 @@ impl Source {
             ("allowed.txt", "192.0.2.0/24\n".to_owned()),
             ("asn.csv", "network,asn\n203.0.113.0/24,64496\n".to_owned()),
             ("plans.txt", "ann 5r/m\n".to_owned()),
-            ("plans.csv", "customer,plan\nacme,pro\n".to_owned()),
+            (
+                "plans.csv",
+                "customer,plan,cycle\nacme,pro,2026-12-14\n".to_owned(),
+            ),
             ("login.yaml", example("login/login.yaml")),
             ("form.yaml", example("login/form.yaml")),
             ("policy.yaml", self.policy()),

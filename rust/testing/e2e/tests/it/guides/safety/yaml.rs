@@ -179,7 +179,6 @@ fn check_gabiond(settings: &Settings) -> bool {
         process.log_line("rule=");
     }
     assert_hidden("the log", &process.log());
-    assert!(!process.log().contains("lookup_blocks_proxy"));
     was_denied
 }
 
