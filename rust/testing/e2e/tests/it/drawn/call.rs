@@ -93,13 +93,16 @@ fn text(id: u64, request: &Request) -> String {
     let path = request.path();
     let mut head = match request.port {
         Some(Port::Json) => {
-            let mut descriptor = descriptor(&entries(request), Some(request.hits));
+            let mut first = descriptor(&entries(request), Some(request.hits));
             if request.has_numeric_user {
-                let user = &mut descriptor["entries"][0]["value"];
+                let user = &mut first["entries"][0]["value"];
                 *user = user.as_str().unwrap().parse::<u64>().unwrap().into();
             }
-            let items = (0..request.items()).map(|_| descriptor.clone());
-            return json_call(domain(request), &Vec::from_iter(items));
+            let mut all = Vec::from_iter((0..request.items()).map(|_| first.clone()));
+            if request.promises_status {
+                all.push(descriptor(&[("gabion_will_report", "status".into())], None));
+            }
+            return json_call(domain(request), &all);
         }
         Some(Port::ForwardAuth) => format!(
             "GET / HTTP/1.1\r\nx-forwarded-for: {address}, 127.0.0.1\r\n\

@@ -9,10 +9,12 @@ use gabion_testkit::process::without_settings;
 use gabion_testkit::{Scratch, source_root};
 
 use super::draw;
+use super::draw::defaults::VARIATIONS;
 use super::draw::rules::FEATURES;
 use super::draw::steps::{OPERATIONS, operation_of};
 use super::fleet::files;
 use super::ideal::{Ideal, Verdict};
+use super::policy::Rule;
 use super::scenario::{Member, Scenario, Step, word};
 
 /// Options that the generator leaves out, and why.
@@ -47,7 +49,7 @@ fn drawn() -> Vec<Scenario> {
 }
 
 fn is_feature(name: &str) -> bool {
-    FEATURES.iter().any(|feature| feature.name == name)
+    FEATURES.iter().any(|feature| feature.name == name) || VARIATIONS.contains(&name)
 }
 
 #[test]
@@ -92,6 +94,46 @@ fn every_admin_write_is_drawn() {
     let done = BTreeSet::from_iter(steps.filter_map(|step| operation_of(&step)));
     assert_eq!(done, OPERATIONS.iter().map(|own| own.name).collect());
     assert!(WRITES.iter().all(|(_, name)| done.contains(name)));
+}
+
+/// The defaults that decide a request of a scenario.
+fn defaults_met(scenario: &Scenario) -> BTreeSet<&'static str> {
+    let mut ideal = Ideal::new(&scenario.setup).unwrap();
+    let policy = &scenario.setup.policy;
+    let mut met = BTreeSet::new();
+    for step in &scenario.steps {
+        let outcome = ideal.apply(step).unwrap();
+        let Step::Send { request, .. } = step else {
+            continue;
+        };
+        let client = &request.client;
+        let reads = |rule: &Rule, name: &str| rule.attributes().contains(&name);
+        for check in &outcome.checks {
+            let rule = &check.rule;
+            let has_network = check.key.iter().any(|(_, value)| value.ends_with("/64"));
+            let is_lowered = policy.lowers_projects && client.folder.ends_with("/P1");
+            let cases = [
+                ("the default pace", rule.is_exact_by_default()),
+                ("an implied queue", rule.has_implied_queue()),
+                ("a /64", policy.omits_ipv6_prefix && has_network),
+                (
+                    "a spelling",
+                    client.spelling.is_some() && reads(rule, "path"),
+                ),
+                ("normalize", is_lowered && reads(rule, "project")),
+                ("by", policy.is_terse && files::is_short(rule)),
+            ];
+            met.extend(cases.iter().filter(|case| case.1).map(|case| case.0));
+        }
+    }
+    met
+}
+
+#[test]
+fn every_default_is_drawn() {
+    let scenarios = (1..=120).map(draw::scenario);
+    let met = BTreeSet::from_iter(scenarios.flat_map(|scenario| defaults_met(&scenario)));
+    assert_eq!(met.len(), 6, "{met:?}");
 }
 
 /// What the waiters of a scenario go through.

@@ -30,6 +30,7 @@ fn features_of(rule: &Rule) -> Vec<&'static str> {
     Vec::from_iter(names.filter(|&name| {
         match name {
             "match" => rule.matching != "request",
+            "pace" => rule.states_exact_pace(),
             "client_address" => attributes.contains(&"client"),
             "capture" => attributes.contains(&"project"),
             "lookup" => ["plan", "quota", "blocked"]

@@ -89,7 +89,9 @@ impl Expected {
         }
         // An operation can end a request, which is then charged.
         for check in self.checks.clone() {
-            let most = ideal.used(ideal.members[0], &check).most;
+            // A request that is refunded has raised the level first.
+            let refunded = ideal.counter(&check).map_or(0, |own| own.refunded);
+            let most = ideal.used(ideal.members[0], &check).most + refunded;
             let limit = check.limit.unwrap_or(0);
             let is_decided = own
                 .iter()

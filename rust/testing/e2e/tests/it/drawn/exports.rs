@@ -73,6 +73,7 @@ impl Reports<'_> {
             let user = user.as_ref();
             let is_right = match items(&page["usage"]).find(|row| row["key"] == user) {
                 Some(row) => row["used"].as_u64().is_some_and(|own| ideal.contains(own)),
+                None if ideal.contains(0) && self.ideal.may_exclude(&check.rule, user) => true,
                 None if self.ideal.customers.contains_key(user) => false,
                 None if lacks_names && user == CREDENTIAL => true,
                 None => ideal.contains(0) || !self.ideal.has_left_since(user, &check.rule, day),

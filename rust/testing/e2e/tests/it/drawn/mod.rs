@@ -5,6 +5,8 @@
 //! # What a seed draws
 //!
 //! - Policy: three to six rules, from the rule options, descriptor fields and derived attributes.
+//! - Defaults: rules without a `pace` or `match`, or with `by`; IPv6 clients, some in one /64;
+//!   paths in capitals, encoded, or with further segments; and callers that promise no status.
 //! - Members: two or three gabiond, and perhaps nginx, the Envoy module and the layer. Requests
 //!   reach gabiond through Envoy, `/json` or forward auth.
 //! - Requests: up to three descriptors on one key, each with its own cost. Some clients hang up,
@@ -23,6 +25,9 @@
 //! The operations test covers token buckets that refill, refunds, `stream`, paused members and
 //! nginx's binary upgrade, and `module/updates.rs` covers several Envoy filters. Queues on
 //! `gabion_limit_conn` and at the target of a redirect are not drawn.
+//!
+//! Only saved cases wait in an implied queue, check a budget with no hits, or come from a trusted
+//! proxy. A scenario with rollbacks draws only the defaults that the last release can share.
 //!
 //! No limit refills while a request waits. A request therefore waits for quota only where
 //! reservations fill a limit, or where midnight is within the queue's timeout of an hour. The

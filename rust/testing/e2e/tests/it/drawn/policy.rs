@@ -10,6 +10,8 @@ use serde_json::Value;
 pub(super) const EDGE: &str = "edge";
 /// The domain of the rules that match a descriptor, and that nginx's locations name.
 pub(super) const SITE: &str = "site";
+/// The only trusted proxy, from which every request comes.
+pub(super) const PROXY: &str = "127.0.0.1";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -147,8 +149,38 @@ impl Rule {
         self.queue.is_some() && self.mode() == Mode::Enforce
     }
 
+    /// Whether it is exact without saying so. spec: pace-11
+    pub(super) fn is_exact_by_default(&self) -> bool {
+        let is_small = match self.concurrency {
+            Some(slots) => slots <= 10,
+            // Only the rates with `delay` can be above 20 a minute, and their burst is 1,000.
+            None if self.window.as_deref() == Some("2d") => 2 * self.number() <= 100,
+            None => self.burst.unwrap_or(self.number()) <= 100,
+        };
+        self.pace.is_none() && self.mode() == Mode::Enforce && !self.has_own_limits() && is_small
+    }
+
+    pub(super) fn states_exact_pace(&self) -> bool {
+        self.pace.as_deref() == Some("exact")
+    }
+
+    /// Whether its requests can wait for the statuses of parallel attempts, without a `queue`.
+    pub(super) fn has_implied_queue(&self) -> bool {
+        self.is_exact_by_default() && self.charge.is_some() && self.queue.is_none()
+    }
+
+    /// The places in its queue, whether that is stated or implied.
+    pub(super) fn queue_size(&self) -> Option<usize> {
+        self.queue.or(self.has_implied_queue().then_some(10_000))
+    }
+
     pub(super) fn asks_owner(&self) -> bool {
-        self.pace.is_some() || self.queue.is_some()
+        self.states_exact_pace() || self.is_exact_by_default() || self.queue.is_some()
+    }
+
+    /// Whether it charges by the response's status, and reserves nothing meanwhile.
+    pub(super) fn is_charged_later(&self) -> bool {
+        self.charge.is_some() && !self.reserve
     }
 
     pub(super) fn has_own_limits(&self) -> bool {
@@ -270,6 +302,12 @@ pub(super) struct Policy {
     pub(super) blocked: Vec<String>,
     /// Whether `client` has `ipv4_prefix: 24`.
     pub(super) groups_ipv4: bool,
+    /// Whether `client` lacks `ipv6_prefix: 64`, so that only keys cut its address.
+    pub(super) omits_ipv6_prefix: bool,
+    /// Whether `project` goes through `normalize`.
+    pub(super) lowers_projects: bool,
+    /// Whether rules have `by`, or no `match`, wherever that means the same.
+    pub(super) is_terse: bool,
 }
 
 impl Policy {

@@ -255,7 +255,8 @@ impl Reports<'_> {
     }
 
     fn check_queues(&self, member: Member) -> Result<(), Finding> {
-        if self.ideal.rules_at(member).all(|rule| rule.queue.is_none()) {
+        let mut rules = self.ideal.rules_at(member);
+        if rules.all(|rule| rule.queue_size().is_none()) {
             return Ok(());
         }
         let page = self.get(member, "/rules")?;
@@ -275,7 +276,8 @@ impl Reports<'_> {
         let member = request.at;
         let entries = entries(request).into_iter();
         let entries = Vec::from_iter(entries.map(|(name, value)| format!("{name}={value}")));
-        let target = format!("/explain?domain={EDGE}&descriptor={}", entries.join(","));
+        let descriptor = entries.join(",").replace('%', "%25");
+        let target = format!("/explain?domain={EDGE}&descriptor={descriptor}");
         let page = self.get(member, &target)?;
         let rules = items(&page["descriptors"][0]["rules"]);
         let rules = Vec::from_iter(rules.filter(|rule| rule["applies"] == true));

@@ -110,6 +110,20 @@ pub(super) enum Location {
     Accel,
 }
 
+/// Another way to write a path, shown for `/api/p1`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Spelling {
+    /// `/API/p1`
+    Capitals,
+    /// `/%61pi/p1`
+    Encoded,
+    /// `//api/p1`
+    Slashes,
+    /// `/login/../api/p1`, which some servers take for a path under `/login`.
+    Detour,
+}
+
 /// Who sends a request, and for what.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -119,6 +133,22 @@ pub(super) struct Client {
     pub(super) is_post: bool,
     /// The path without its [`Location`].
     pub(super) folder: String,
+    pub(super) spelling: Option<Spelling>,
+}
+
+impl Client {
+    /// Its folder, as it writes that.
+    pub(super) fn spelt_folder(&self) -> String {
+        let folder = &self.folder;
+        match self.spelling {
+            None => folder.clone(),
+            Some(Spelling::Capitals) => folder.replace("/api", "/API").replace("/login", "/Login"),
+            Some(Spelling::Encoded) => format!("/%{:x}{}", folder.as_bytes()[1], &folder[2..]),
+            Some(Spelling::Slashes) => format!("/{folder}"),
+            Some(Spelling::Detour) if folder == "/login" => format!("/api/..{folder}"),
+            Some(Spelling::Detour) => format!("/login/..{folder}"),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -138,6 +168,9 @@ pub(super) struct Request {
     pub(super) has_numeric_user: bool,
     /// The descriptors of a JSON call that repeat its first. Each counts as a request.
     pub(super) repeats: Option<u64>,
+    /// Whether a JSON call has the descriptor `gabion_will_report=status`.
+    #[serde(default)]
+    pub(super) promises_status: bool,
 }
 
 impl Request {
@@ -152,6 +185,7 @@ impl Request {
             is_for_site: false,
             has_numeric_user: false,
             repeats: None,
+            promises_status: false,
         }
     }
 
@@ -166,7 +200,7 @@ impl Request {
     }
 
     pub(super) fn path(&self) -> String {
-        format!("{}/{}", self.client.folder, word(&self.location))
+        format!("{}/{}", self.client.spelt_folder(), word(&self.location))
     }
 }
 

@@ -102,6 +102,9 @@ impl<R: FnMut(&Scenario) -> Result<(), Finding>> Shrinker<R> {
             "/policy/nests_queues",
             "/policy/source",
             "/policy/blocked",
+            "/policy/omits_ipv6_prefix",
+            "/policy/lowers_projects",
+            "/policy/is_terse",
         ];
         for pointer in pointers {
             self.attempt(|scenario| {

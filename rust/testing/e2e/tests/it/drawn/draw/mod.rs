@@ -1,5 +1,6 @@
 //! Draws a scenario from a seed: its date, members, policy, nginx site and steps.
 
+pub(super) mod defaults;
 pub(super) mod rules;
 pub(super) mod steps;
 
@@ -10,6 +11,7 @@ use super::ideal::counter::day_of_month;
 use super::policy::{Customer, Layout, Policy, SITE, Source};
 use super::scenario::{DAY_S, LATE_S, Member, Scenario, Setup, Site, Stock};
 use crate::operations::plan::Random;
+use defaults::Defaults;
 
 /// A user that looks like an API key.
 pub(super) const CREDENTIAL: &str = "example_live_9f8e7d6c5b4a39281706f5e4d3c2b1a0";
@@ -136,10 +138,13 @@ fn setup(dice: &mut Dice, rolls_back: bool) -> Setup {
 /// The same seed gives the same scenario. Every fourth seed has rollbacks.
 pub(super) fn scenario(seed: u64) -> Scenario {
     let dice = &mut Dice(Random(seed));
+    let rolls_back = seed.is_multiple_of(4);
+    let mut defaults = Defaults::new(seed, rolls_back);
     loop {
-        let setup = setup(dice, seed.is_multiple_of(4));
+        let mut setup = setup(dice, rolls_back);
+        defaults.vary_policy(&mut setup.policy);
         if let Ok(ideal) = Ideal::new(&setup) {
-            let steps = steps::draw(dice, ideal);
+            let steps = steps::draw(dice, defaults, ideal);
             return Scenario { setup, steps };
         }
     }

@@ -1,5 +1,6 @@
 //! Draws requests, and operations between them. The ideal limiter sifts them as they are drawn.
 
+use super::defaults::Defaults;
 use super::{CREDENTIAL, Dice, USERS, customer, rules};
 use crate::drawn::ideal::Ideal;
 use crate::drawn::policy::{Mode, Term};
@@ -15,6 +16,7 @@ const ATTEMPTS: usize = 12;
 
 struct Draw<'a> {
     dice: &'a mut Dice,
+    defaults: Defaults,
     ideal: Ideal,
     steps: Vec<Step>,
     sent: Vec<Request>,
@@ -201,7 +203,8 @@ impl Draw<'_> {
     fn addition(&mut self) -> Change {
         self.rules_added += 1;
         let name = format!("new{}", self.rules_added);
-        let new = rules::draw(self.dice, &name, &self.ideal.policy);
+        let mut new = rules::draw(self.dice, &name, &self.ideal.policy);
+        self.defaults.vary_rule(&mut new);
         Change::Add(Box::new(self.dice.any(&self.ideal.removed).unwrap_or(new)))
     }
 
@@ -246,12 +249,15 @@ impl Draw<'_> {
             "2001:db8:1::5",
         ];
         let folders = ["/api/p1", "/api/p1", "/api/p2", "/api/q1", "/login"];
-        Client {
+        let mut client = Client {
             user: user.map(String::from),
             address: self.dice.pick(&addresses).into(),
             is_post: self.dice.one_in(2),
             folder: self.dice.pick(&folders).into(),
-        }
+            spelling: None,
+        };
+        self.defaults.vary_client(&mut client);
+        client
     }
 
     fn request(&mut self) -> Request {
@@ -277,7 +283,7 @@ impl Draw<'_> {
         let has_no_cost = at == Member::Layer || port == Some(Port::ForwardAuth);
         let is_json = port == Some(Port::Json);
         let has_number = is_json && client.user.as_deref() == Some(USERS[2]);
-        Request {
+        let mut request = Request {
             at,
             port,
             location,
@@ -291,8 +297,11 @@ impl Draw<'_> {
                 true => self.dice.pick(&[None, None, Some(1), Some(2)]),
                 false => None,
             },
+            promises_status: false,
             client,
-        }
+        };
+        self.defaults.vary_request(&mut request);
+        request
     }
 
     fn end(&mut self, id: u64) {
@@ -430,9 +439,12 @@ impl Draw<'_> {
     }
 }
 
-pub(super) fn draw(dice: &mut Dice, ideal: Ideal) -> Vec<Step> {
+pub(super) fn draw(dice: &mut Dice, defaults: Defaults, mut ideal: Ideal) -> Vec<Step> {
+    // The next step could come too late, and an implied queue's timeout cannot be raised.
+    ideal.shuns_implied_queues = true;
     let mut draw = Draw {
         dice,
+        defaults,
         ideal,
         steps: Vec::new(),
         sent: Vec::new(),

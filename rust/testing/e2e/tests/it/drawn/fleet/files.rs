@@ -9,7 +9,7 @@ use gabion_testkit::envoy_config::ANY_PORT;
 use serde_json::{Map, Value, json};
 
 use crate::drawn::ideal::Ideal;
-use crate::drawn::policy::{Customer, EDGE, FLAG, Layout, Policy, Source};
+use crate::drawn::policy::{Customer, EDGE, Entry, FLAG, Layout, PROXY, Policy, Rule, Source};
 use crate::drawn::scenario::Member;
 
 pub(in crate::drawn) const LIST: &str = "customers.csv";
@@ -87,11 +87,48 @@ fn nest_queue(rule: &mut Value) {
     }
 }
 
+/// Whether a rule can be written with `by`.
+pub(in crate::drawn) fn is_short(rule: &Rule) -> bool {
+    let mut entries = rule.descriptors.iter();
+    rule.matching == "request" && entries.all(|entry| *entry == Entry::of(&entry.key))
+}
+
+/// A rule as a member's file has it.
+fn written(rule: &Rule, ideal: &Ideal, member: Member) -> Value {
+    let policy = ideal.policy_at(member);
+    let mut json = rule.json();
+    if policy.nests_queues {
+        nest_queue(&mut json);
+    }
+    if !policy.is_terse {
+        return json;
+    }
+    let fields = json.as_object_mut().unwrap();
+    // The last release has the long form, and must share its counters with the short one.
+    if is_short(rule) && !ideal.rolled_back.contains(&member) {
+        fields.remove("match");
+        fields.remove("descriptors");
+        let keys = Vec::from_iter(rule.descriptors.iter().map(|entry| &entry.key));
+        let by = match keys[..] {
+            [only] => json!(only),
+            _ => json!(keys),
+        };
+        fields.insert("by".into(), by);
+    }
+    // The module would then select it after the rule with `match: path`, whatever their order.
+    let has_path = policy.rules.iter().any(|own| own.matching == "path");
+    if rule.matching == "all" && !has_path {
+        fields.remove("match");
+    }
+    json
+}
+
+/// They lack `match`, so nginx must apply them to requests, under the counters that gabiond has.
 /// The bucket takes about a quarter of an hour to refill one hit.
 fn load_rules(ideal: &Ideal) -> [Value; 2] {
     let rule = |name: &str, per_day: u64| {
         json!({
-            "name": name, "domain": "load", "match": "request", "rate": format!("{per_day}r/d"),
+            "name": name, "domain": "load", "rate": format!("{per_day}r/d"),
             "descriptors": [{"key": "user"}],
         })
     };
@@ -108,26 +145,25 @@ pub(in crate::drawn) fn policy(
     server: SocketAddr,
 ) -> String {
     let policy = ideal.policy_at(member);
-    let mut limits = Vec::from_iter(ideal.rules_at(member).map(|rule| rule.json()));
-    if policy.nests_queues {
-        limits.iter_mut().for_each(nest_queue);
-    }
-    // Adapters refuse a default domain without rules.
+    let rules = ideal.rules_at(member);
+    let mut limits = Vec::from_iter(rules.map(|rule| written(rule, ideal, member)));
+    // Adapters refuse a default domain without rules. It is fast, so that some clusters have no
+    // exact rule.
     limits.push(json!({
-        "name": "idle", "domain": EDGE, "match": "request", "rate": "1r/d",
+        "name": "idle", "domain": EDGE, "match": "request", "rate": "1r/d", "pace": "fast",
         "descriptors": [{"key": "user", "value": "nobody"}],
     }));
     if member.is_gabiond() {
         limits.push(json!({
             "name": "probe", "domain": "probe", "rate": format!("{PROBE_LIMIT}r/d"),
-            "descriptors": [{"key": "user"}],
+            "pace": "fast", "descriptors": [{"key": "user"}],
         }));
     }
     if member.is_gabiond() || member == Member::Nginx {
         limits.extend(load_rules(ideal));
     }
     let mut attributes = json!({
-        "client": {"client_address": {"trusted_proxies": ["127.0.0.1"], "ipv6_prefix": 64}},
+        "client": {"client_address": {"trusted_proxies": [PROXY]}},
         "project": {"capture": {"from": "path", "pattern": "/api/{}/*"}},
         "size": {"lookup": {"from": "user", "values": {"ann": "2", "bob": "1"}}},
         "weight": {"lookup": {"from": "method", "values": {"GET": "0.5", "PUT": "1.5"}}},
@@ -135,6 +171,14 @@ pub(in crate::drawn) fn policy(
         "plan": lookup(ideal, policy, "plan", dir, server),
         "quota": lookup(ideal, policy, "quota", dir, server),
     });
+    if policy.lowers_projects {
+        attributes["segment"] = attributes["project"].take();
+        attributes["project"] = json!({"normalize": {"from": "segment"}});
+        attributes["by_path"]["lookup"]["from"] = "segment".into();
+    }
+    if !policy.omits_ipv6_prefix {
+        attributes["client"]["client_address"]["ipv6_prefix"] = 64.into();
+    }
     if policy.groups_ipv4 {
         attributes["client"]["client_address"]["ipv4_prefix"] = 24.into();
     }

@@ -74,6 +74,8 @@ pub(in crate::drawn) struct Counter {
     pub(super) unseen: u64,
     /// Attempts under an exact rule with `charge` that gabiond may still hold.
     pub(super) lingering: u64,
+    /// Hits that nginx has charged and given back. A peer may have had them for a while.
+    pub(in crate::drawn) refunded: u64,
     pub(in crate::drawn) strikes: Span,
     /// The ban that the rule has given.
     pub(super) ban: Option<Term>,
@@ -133,6 +135,14 @@ impl Counter {
         }
     }
 
+    /// Takes back the latest charge.
+    pub(super) fn refund(&mut self, hits: u64) {
+        let (_, sum) = self.days.last_mut().unwrap();
+        sum.least -= hits;
+        sum.most -= hits;
+        self.refunded += hits;
+    }
+
     /// The hits that some member may not have received yet.
     pub(super) fn unconfirmed(&self) -> u64 {
         let doubts = self.days.iter().map(|(_, hits)| hits.most - hits.least);
@@ -162,5 +172,6 @@ impl Counter {
         }
         self.lingering = 0;
         self.unseen = 0;
+        self.refunded = 0;
     }
 }

@@ -3,6 +3,8 @@
 //! Where the specification allows several counts, it keeps a [`Span`]. A step whose result would
 //! then be in doubt is left out of its scenario, so every request has one right answer.
 
+mod attempts;
+mod budgets;
 pub(super) mod counter;
 mod networks;
 mod operations;
@@ -15,7 +17,7 @@ mod stale;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::policy::{Customers, EDGE, Policy, Rule, Source};
+use super::policy::{Alternative, Customers, EDGE, Policy, Rule, Source};
 use super::scenario::{Client, Member, Request, Scenario, Setup, Site, Step};
 use super::scenario::{DAY_S, LATE_S};
 use counter::{Counter, Span};
@@ -126,6 +128,15 @@ pub(super) struct Ideal {
     pub(super) departures: BTreeMap<String, Departure>,
     pub(super) has_reset_a_rule: bool,
     pub(super) has_crashed: bool,
+    /// Whether there has been any step other than a request and its end.
+    has_operated: bool,
+    /// Whether a member may have admitted requests under an exact rule without their owner: at the
+    /// last release, across a failed link, or in a dry run.
+    may_lack_grants: bool,
+    /// Whether a step is left out if a request would then wait in an implied queue.
+    pub(super) shuns_implied_queues: bool,
+    /// The limiters that each member has checked with no hits.
+    budgets: BTreeSet<(Member, String)>,
     pub(super) is_list_broken: bool,
     pub(super) staleness: stale::Staleness,
     pub(super) flag: Option<bool>,
@@ -165,6 +176,10 @@ impl Ideal {
             departures: BTreeMap::new(),
             has_reset_a_rule: false,
             has_crashed: false,
+            has_operated: false,
+            may_lack_grants: false,
+            shuns_implied_queues: false,
+            budgets: BTreeSet::new(),
             is_list_broken: false,
             staleness: stale::Staleness::default(),
             flag: None,
@@ -246,6 +261,24 @@ impl Ideal {
         select::attributes(client, &self.policy, &self.customers)
     }
 
+    /// Whether a rule's conditions on the user and the plan alone leave out a user. An export need
+    /// not list such a user.
+    pub(super) fn may_exclude(&self, rule: &Rule, user: &str) -> bool {
+        let client = Client {
+            user: Some(user.into()),
+            address: "192.0.2.1".into(),
+            ..Client::default()
+        };
+        let attributes = self.attributes(&client);
+        let is_known = |own: &Alternative| own.keys().all(|name| name == "user" || name == "plan");
+        let mut known = rule.clone();
+        known.except_if.retain(is_known);
+        if !known.only_if.iter().all(is_known) {
+            known.only_if.clear();
+        }
+        !select::is_meant(&known, &attributes, select::Servers::Any)
+    }
+
     pub(super) fn counter(&self, check: &Check) -> Option<&Counter> {
         let id = (check.rule.limiter().to_owned(), check.key.clone());
         self.counters.get(&id)
@@ -309,7 +342,7 @@ impl Ideal {
         if rule.concurrency.is_some() || rule.reserve {
             used += self.held(member, check);
         }
-        if rule.charge.is_some() && !rule.reserve && rule.asks_owner() {
+        if rule.is_charged_later() && rule.asks_owner() {
             used += Span::up_to(self.held(member, check).most); // a member may show its attempts
         }
         if rule.delay.is_some() {

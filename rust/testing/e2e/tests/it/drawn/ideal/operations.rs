@@ -2,7 +2,7 @@
 
 use super::counter::{Counter, Span};
 use super::periods::first_day;
-use super::select::{Attributes, Check, applies, check_of};
+use super::select::{Attributes, Check, applies, check_of, counted};
 use super::{Ideal, Lease, Skip, require};
 use crate::drawn::policy::{Mode, Policy, Rule, Source, Term};
 use crate::drawn::scenario::{Change, Client, Member, Standing, Step};
@@ -11,8 +11,22 @@ use crate::drawn::scenario::{Change, Client, Member, Standing, Step};
 const NIGHTS_MAX: u64 = 2;
 
 impl Ideal {
-    pub(super) fn operate(&mut self, step: &Step) -> Result<(), Skip> {
+    /// Gives up what is certain only until an operation.
+    fn note_operation(&mut self, step: &Step) -> Result<(), Skip> {
+        if !self.budgets.is_empty() {
+            return Err(Skip::InDoubt); // whether a member still knows of its checks of no hits
+        }
         self.last_paced = None;
+        self.has_operated = true;
+        self.may_lack_grants |= match step {
+            Step::Reload { change, .. } => matches!(change, Change::Mode { .. }),
+            _ => matches!(step, Step::Rollback { .. } | Step::Cut { .. }),
+        };
+        Ok(())
+    }
+
+    pub(super) fn operate(&mut self, step: &Step) -> Result<(), Skip> {
+        self.note_operation(step)?;
         match step {
             Step::Send { .. } | Step::End { .. } => unreachable!(),
             Step::Reset { at, rule, client } => self.reset(*at, rule, client.as_ref()),
@@ -91,7 +105,8 @@ impl Ideal {
         let attributes = self.attributes(client);
         let mut entries = check.rule.descriptors.iter().zip(&check.key);
         require(entries.all(|(entry, (name, value))| {
-            !entry.shared && attributes.get(name.as_str()) == Some(value)
+            let own = attributes.get(name.as_str());
+            !entry.shared && own.is_some_and(|own| counted(own) == *value)
         }))?;
         if standing == Standing::Ban && term.is_some() {
             require(can_be_stopped(&check.rule, &attributes))?;

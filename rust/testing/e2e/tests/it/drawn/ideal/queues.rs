@@ -75,7 +75,7 @@ fn rank(rule: &Rule, policy: &Policy) -> (bool, bool, u64, usize) {
     let queued = policy
         .rules
         .iter()
-        .filter(|other| other.queue.is_some() && other.domain == rule.domain);
+        .filter(|other| other.queue_size().is_some() && other.domain == rule.domain);
     let mut keys = queued.flat_map(|other| &other.descriptors);
     let is_shared = keys.any(|entry| rule.queue_fair_by.as_ref() == Some(&entry.key));
     let is_slot = rule.concurrency.is_some();
@@ -140,13 +140,27 @@ impl Ideal {
     pub(super) fn queues(&self, request: &Request, checks: &[Check]) -> Result<Vec<Check>, Skip> {
         let mut queues = Vec::new();
         for check in checks {
-            let is_limited = check.rule.has_queue() && check.limit.is_some();
+            let is_limited = self.can_wait(request, &check.rule) && check.limit.is_some();
             if is_limited && self.ruling(request, check)? != Ruling::Exempt {
                 queues.push(check.clone());
             }
         }
         queues.sort_by_key(|check| rank(&check.rule, &self.policy));
         Ok(queues)
+    }
+
+    /// Leaves a step out unless a request has one way through its queues, however long it takes.
+    fn require_one_order(&self, queues: &[Check]) -> Result<(), Skip> {
+        let ranks = BTreeSet::from_iter(queues.iter().map(|own| rank(&own.rule, &self.policy)));
+        // An implied queue can time out during the wait in another, and the last release ranks the
+        // others without it.
+        let is_implied = |rule: &Rule| rule.has_implied_queue();
+        let meets_implied = queues.iter().any(|own| is_implied(&own.rule))
+            || !self.rolled_back.is_empty() && self.policy.rules.iter().any(is_implied);
+        match ranks.len() < queues.len() || meets_implied && queues.len() > 1 {
+            true => Err(Skip::InDoubt),
+            false => Ok(()),
+        }
     }
 
     /// Whether a request gets its turn without meeting anyone.
@@ -185,7 +199,7 @@ impl Ideal {
                 }
                 // No release can make room for more slots than the limit.
                 Ruling::Overflows if Some(check.need(request)) > check.limit => true,
-                _ if rule.has_queue() => false,
+                _ if self.can_wait(request, rule) => false,
                 _ if self.is_full_at(request.at, check) => true,
                 _ => {
                     // A waiter confirms the peers' slots and reservations only at its turn.
@@ -370,6 +384,16 @@ impl Ideal {
 
     /// Decides the waiters whose turns have come.
     pub(super) fn wake(&mut self, order: Order, outcome: &mut Outcome) -> Result<(), Skip> {
+        // An implied queue waits only for attempts, and not for charged hits. spec: pace-11
+        for waiter in self.waiters.clone() {
+            let line = &waiter.line;
+            if line.rule.has_implied_queue()
+                && self.ruling(&waiter.request, line)? == Ruling::Overflows
+            {
+                self.leave(waiter.id);
+                self.conclude(&waiter, false, outcome)?;
+            }
+        }
         self.forget_idle_balances();
         if self.waiters.is_empty() {
             return Ok(());
@@ -437,7 +461,7 @@ impl Ideal {
     /// Who loses its place if a newcomer's line is too long. spec: que-4
     fn displaced_by(&self, newcomer: &Waiter) -> Result<Option<u64>, Skip> {
         let line = self.line_at_member(newcomer);
-        if Some(line.len()) <= newcomer.line.rule.queue {
+        if Some(line.len()) <= newcomer.line.rule.queue_size() {
             return Ok(None);
         }
         let lanes = Vec::from_iter(line.iter().map(|own| self.lane(own)));
@@ -460,10 +484,7 @@ impl Ideal {
         outcome: &mut Outcome,
     ) -> Result<Verdict, Skip> {
         require(self.waiters.len() < WAITERS_MAX)?;
-        let ranks = BTreeSet::from_iter(queues.iter().map(|own| rank(&own.rule, &self.policy)));
-        if ranks.len() < queues.len() {
-            return Err(Skip::InDoubt);
-        }
+        self.require_one_order(queues)?;
         self.waiters.push(Waiter {
             id,
             request: open.request,
@@ -505,10 +526,7 @@ impl Ideal {
         for mut waiter in std::mem::take(&mut self.waiters) {
             let checks = self.checks_of(&waiter);
             let queues = self.queues(&waiter.request, &checks)?;
-            let ranks = BTreeSet::from_iter(queues.iter().map(|own| rank(&own.rule, &self.policy)));
-            if ranks.len() < queues.len() {
-                return Err(Skip::InDoubt);
-            }
+            self.require_one_order(&queues)?;
             waiter.turns.clear();
             self.credit_wait(&waiter);
             waiter.credit.least = 0;
@@ -542,7 +560,9 @@ impl Ideal {
         for waiter in self.waiters.clone() {
             let mut checks = self.checks_of(&waiter);
             checks.extend(self.cap_checks(&waiter.request));
-            let is_too_long = Some(self.line_at_member(&waiter).len()) > waiter.line.rule.queue;
+            let rule = &waiter.line.rule;
+            require(!self.shuns_implied_queues || !rule.has_implied_queue())?;
+            let is_too_long = Some(self.line_at_member(&waiter).len()) > rule.queue_size();
             if is_too_long || self.refuses(&waiter.request, &checks)? {
                 return Err(Skip::InDoubt);
             }

@@ -1,5 +1,6 @@
 //! The life of a request: its verdict, and what it pays at its end.
 
+use super::attempts::stays_local;
 use super::counter::Span;
 use super::prices;
 use super::select::{Check, select};
@@ -18,7 +19,7 @@ pub(super) enum Ruling {
     Fits,
     /// The charged hits, or the slots, leave no room.
     Overflows,
-    /// Reservations or waiters leave no room, but they may go.
+    /// Reservations, attempts or waiters leave no room, but they may go.
     Reserved,
     /// The rule has banned the key.
     Banned,
@@ -52,6 +53,7 @@ impl Ideal {
             domain: "limit_conn".into(),
             descriptors: vec![Entry::of("user")],
             concurrency: Some(self.site.limit_conn?),
+            pace: Some("fast".into()),
             ..Rule::default()
         })
     }
@@ -151,21 +153,27 @@ impl Ideal {
             _ if counter.ban.is_some() => return Ok(Ruling::Banned),
             (_, Some(limit)) => limit,
         };
-        let is_charged_later = rule.charge.is_some() && !rule.reserve;
-        let need = Span::exactly(check.need(request));
-        let mut used = self.used(request.at, check) + Span::exactly(kept);
-        if is_charged_later && rule.asks_owner() {
-            // No member shows when such an attempt has come back.
-            used += Span::up_to(counter.lingering);
+        // No member shows whether a refund is still behind its hits.
+        let need = Span::exactly(check.need(request)) + Span::up_to(counter.refunded);
+        let mut charged = counter.charged(rule, self.today);
+        let mut used = match rule.is_charged_later() {
+            true => charged + self.attempts(request, check),
+            false => self.used(request.at, check),
+        };
+        let is_unasked = rule.is_exact_by_default() && rule.queue.is_none() && self.may_lack_grants;
+        if rule.reserve && is_unasked {
+            used.least = charged.least; // an owner counts only the reservations that it has granted
         }
-        if !(used + need).exceeds(limit).ok_or(Skip::InDoubt)? {
+        let wanted = used + Span::exactly(kept) + need;
+        if !wanted.exceeds(limit).ok_or(Skip::InDoubt)? {
             return Ok(Ruling::Fits);
         }
-        let mut charged = counter.charged(rule, self.today) + need;
+        charged += need;
         if rule.ban.is_some() {
             charged.least = charged.least.saturating_sub(counter.unseen);
         }
-        match rule.reserve && !charged.exceeds(limit).ok_or(Skip::InDoubt)? {
+        let may_come_back = rule.reserve || rule.has_implied_queue();
+        match may_come_back && !charged.exceeds(limit).ok_or(Skip::InDoubt)? {
             true => Ok(Ruling::Reserved),
             false => Ok(Ruling::Overflows),
         }
@@ -176,6 +184,9 @@ impl Ideal {
         let mut is_denied = false;
         for check in self.select(request, EDGE, None) {
             let ruling = self.ruling(request, &check).ok()?;
+            if ruling == Ruling::Reserved && check.rule.is_charged_later() {
+                return None; // only the owner knows of the attempts
+            }
             is_denied |= !ruling.admits() && !check.rule.is_dry_run();
         }
         Some(is_denied)
@@ -212,7 +223,7 @@ impl Ideal {
         self.counter_mut(check, &request.client);
         let is_held = match request.port {
             // gabiond never sees the end of such a request.
-            Some(Port::ForwardAuth) if rule.charge.is_some() && !rule.reserve => return,
+            Some(Port::ForwardAuth) if rule.is_charged_later() => return,
             Some(Port::ForwardAuth) => false,
             _ => rule.concurrency.is_some() || rule.reserve || rule.charge.is_some(),
         };
@@ -264,12 +275,12 @@ impl Ideal {
                     open.charged.insert(rule.limiter().to_owned());
                 }
                 self.take(open, check, ruling);
-            } else if is_counted && rule.overdraft && is_limited {
+            } else if is_counted && is_limited && self.overdraws(&request, check) {
                 self.take(open, check, Ruling::Fits);
             }
             if ruling == Ruling::Overflows && !rule.is_dry_run() {
                 // Slots are confirmed, and queues joined, only if nothing else denies.
-                let is_later = rule.concurrency.is_some() || rule.has_queue();
+                let is_later = rule.concurrency.is_some() || self.can_wait(&request, rule);
                 let mut strikes = Span::up_to(request.items());
                 if !is_later || denying.len() == 1 {
                     strikes.least = 1;
@@ -294,16 +305,36 @@ impl Ideal {
         self.decide(open, checks)
     }
 
-    /// nginx goes on to `gabion_limit_conn`, and then to the target of a redirect.
-    fn decide_rest(&mut self, open: &mut Open, outcome: &mut Outcome) -> Result<Verdict, Skip> {
-        let mut stages = vec![self.cap_checks(&open.request)];
-        if matches!(open.request.location, Location::TryFiles | Location::Named) {
-            stages.push(self.target_checks(open)?);
+    /// A request that `gabion_limit_conn` rejects uses no quota. Only the rules with `delay` have a
+    /// period of less than an hour. spec: que-20
+    fn refund(&mut self, open: &Open, checks: &[Check]) {
+        let request = &open.request;
+        for check in checks {
+            let rule = &check.rule;
+            if open.charged.contains(rule.limiter()) && rule.delay.is_none() && !rule.overdraft {
+                let counter = self.counter_mut(check, &request.client);
+                counter.refund(prices::hits(rule, request));
+            }
         }
-        for checks in stages {
+    }
+
+    /// After its `first` checks, nginx goes on to `gabion_limit_conn`, and then to the target of a
+    /// redirect.
+    fn decide_rest(
+        &mut self,
+        open: &mut Open,
+        first: &[Check],
+        outcome: &mut Outcome,
+    ) -> Result<Verdict, Skip> {
+        let mut stages = vec![(self.cap_checks(&open.request), first)];
+        if matches!(open.request.location, Location::TryFiles | Location::Named) {
+            stages.push((self.target_checks(open)?, &[]));
+        }
+        for (checks, refundable) in stages {
             let verdict = self.decide_at_once(open, &checks)?;
             outcome.checks.extend(checks);
             if verdict != Verdict::Admitted {
+                self.refund(open, refundable);
                 self.settle(open, Ending::Refused);
                 return Ok(verdict);
             }
@@ -320,7 +351,7 @@ impl Ideal {
         let named = self.named_in_first_location();
         let has_queue = self.rules_at(Member::Nginx).any(|rule| {
             let is_named = named.iter().any(|own| own == rule.limiter());
-            rule.queue.is_some() && (rule.domain == EDGE || is_named)
+            rule.queue_size().is_some() && (rule.domain == EDGE || is_named)
         });
         let is_refused = has_queue && !self.ruling(request, &cap)?.admits();
         Ok(is_refused.then_some(cap))
@@ -337,9 +368,9 @@ impl Ideal {
         let mut checks = self.first_checks(&request);
         checks.extend(self.refusing_cap(&request)?);
         let mut verdict = self.decide(&mut open, &checks)?;
-        outcome.checks.extend(checks);
+        outcome.checks.extend_from_slice(&checks);
         if verdict == Verdict::Admitted && request.at == Member::Nginx {
-            verdict = self.decide_rest(&mut open, outcome)?;
+            verdict = self.decide_rest(&mut open, &checks, outcome)?;
         }
         if verdict == Verdict::Admitted && request.port != Some(Port::ForwardAuth) {
             self.open.insert(id, open);
@@ -350,7 +381,7 @@ impl Ideal {
     /// Charges the rules with `delay` ahead of the others, for a request with a queue or a slot.
     fn delay(&mut self, open: &mut Open, checks: &[Check]) -> Result<(), Skip> {
         let mut rules = checks.iter().map(|check| &check.rule);
-        let is_staged = rules.any(|rule| rule.queue.is_some() || rule.concurrency.is_some());
+        let is_staged = rules.any(|rule| rule.queue_size().is_some() || rule.concurrency.is_some());
         if self.rolled_back.contains(&open.request.at) || !is_staged {
             return Ok(());
         }
@@ -393,6 +424,7 @@ impl Ideal {
     ) -> Result<(), Skip> {
         self.require_member(request.at)?;
         require(!self.open_ids().contains(&id))?;
+        self.note_if_budget(request)?;
         let verdict = self.arrive(id, request, outcome)?;
         self.note_if_stale(request, verdict == Verdict::Admitted);
         let is_paced = self.first_checks(request).iter().any(|check| {
@@ -442,13 +474,12 @@ impl Ideal {
 
     fn settle(&mut self, open: &Open, ending: Ending) {
         let request = &open.request;
-        let is_charged_later = |rule: &Rule| rule.charge.is_some() && !rule.reserve;
         // gabiond selects the rules anew for the call that has the status.
         let mut anew = Vec::new();
         if request.at.is_gabiond() && !request.is_for_site {
             let rules = self.rules_at(request.at).filter(|rule| rule.domain == EDGE);
             anew = select(rules, &self.attributes(&request.client), self.flag_is_on());
-            anew.retain(|check| is_charged_later(&check.rule));
+            anew.retain(|check| check.rule.is_charged_later());
         }
         for Hold { check, is_stale } in &open.holds {
             let rule = &check.rule;
@@ -458,11 +489,12 @@ impl Ideal {
             let is_given = self.by_hand(request, check).is_some();
             let is_changed = self.policy_at(request.at).limiter(rule.limiter());
             let is_changed = is_changed.is_none_or(|now| now.mode != rule.mode);
-            let is_other_call = request.at.is_gabiond() && is_charged_later(rule);
+            let is_other_call = request.at.is_gabiond() && rule.is_charged_later();
             if *is_stale || is_changed || (is_other_call && (is_given || !is_selected)) {
                 price.least = 0;
             }
-            if is_other_call && (matches!(ending, Ending::HungUp) || !is_selected) {
+            let is_unreported = matches!(ending, Ending::HungUp) || !is_selected;
+            if is_other_call && is_unreported && !stays_local(request, rule) {
                 self.counter_mut(check, &request.client).lingering += request.all_hits();
             }
             let estimate = prices::hits(rule, request);

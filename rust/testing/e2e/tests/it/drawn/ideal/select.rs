@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use crate::drawn::policy::{Alternative, Customers, Entry, Mode, Policy, Rule};
-use crate::drawn::scenario::{Client, Member, Request};
+use crate::drawn::policy::{Alternative, Customers, Entry, Mode, PROXY, Policy, Rule};
+use crate::drawn::scenario::{Client, Member, Request, Spelling};
 
-/// A request's attributes, raw and derived.
+/// A request's attributes, raw and derived. No rule names `address`, which is the whole of
+/// `client`, or `sent_path`, which is `path` before any decoding.
 pub(in crate::drawn) type Attributes = BTreeMap<&'static str, String>;
 
 /// The entries that name a counter.
@@ -30,13 +31,14 @@ impl Check {
     /// only after the response. spec: pol-16
     pub(super) fn need(&self, request: &Request) -> u64 {
         let rule = &self.rule;
-        let is_charged_later = rule.charge.is_some() && !rule.reserve;
+        let is_charged_later = rule.is_charged_later();
         if rule.concurrency.is_some() || is_charged_later && request.at == Member::Nginx {
             request.items()
         } else if is_charged_later {
             request.all_hits()
         } else {
-            super::prices::hits(rule, request)
+            // A check of no hits is denied once nothing remains. spec: rule-34
+            super::prices::hits(rule, request).max(1)
         }
     }
 }
@@ -64,6 +66,7 @@ pub(in crate::drawn) fn attributes(
 ) -> Attributes {
     let method = if client.is_post { "POST" } else { "GET" };
     let network = match client.address.split_once("::") {
+        Some(_) if policy.omits_ipv6_prefix => client.address.clone(),
         Some((prefix, _)) => format!("{prefix}::/64"),
         None if policy.groups_ipv4 => {
             let (prefix, _) = client.address.rsplit_once('.').unwrap();
@@ -71,14 +74,24 @@ pub(in crate::drawn) fn attributes(
         }
         None => client.address.clone(),
     };
+    let sent = client.spelt_folder();
+    // The normal form keeps its letter case.
+    let normal = match client.spelling {
+        Some(Spelling::Capitals) => &sent,
+        _ => &client.folder,
+    };
     let mut all = Attributes::from([
         ("method", method.to_owned()),
-        ("path", format!("{}/", client.folder)),
+        ("path", format!("{normal}/")),
+        ("sent_path", format!("{sent}/")),
         ("client", network),
+        ("address", client.address.clone()),
     ]);
-    if let Some(project) = client.folder.strip_prefix("/api/") {
-        all.insert("project", project.into());
-    }
+    match client.folder.strip_prefix("/api/") {
+        Some(project) if policy.lowers_projects => all.insert("project", project.to_lowercase()),
+        Some(project) => all.insert("project", project.into()),
+        None => None,
+    };
     if policy.blocked.iter().any(|own| is_in(&client.address, own)) {
         all.insert("blocked", "1".into());
     }
@@ -95,16 +108,52 @@ pub(in crate::drawn) fn attributes(
 fn matches(pattern: &str, value: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(prefix) => value.starts_with(prefix),
-        None if pattern.contains('/') => is_in(value.split('/').next().unwrap(), pattern),
+        None if pattern.contains('/') => is_in(value, pattern),
         None => value == pattern,
     }
 }
 
-fn holds(alternative: &Alternative, attributes: &Attributes) -> bool {
+/// Which servers must take a path for a match. spec: pol-23
+#[derive(Clone, Copy)]
+pub(super) enum Servers {
+    /// Among them are those that ignore letter case.
+    Any,
+    All,
+}
+
+fn holds(alternative: &Alternative, attributes: &Attributes, servers: Servers) -> bool {
+    let readings = [&attributes["path"], &attributes["sent_path"]];
     alternative.iter().all(|(name, pattern)| {
-        let value = attributes.get(name.as_str());
-        value.is_some_and(|value| matches(pattern, value))
+        let mut readings = readings.iter();
+        match (name.as_str(), servers) {
+            ("path", Servers::Any) => readings.any(|path| matches(pattern, &path.to_lowercase())),
+            ("path", Servers::All) => readings.all(|path| matches(pattern, path)),
+            ("client", _) => matches(pattern, &attributes["address"]),
+            (name, _) => attributes
+                .get(name)
+                .is_some_and(|own| matches(pattern, own)),
+        }
     })
+}
+
+/// Whether a rule's conditions leave a request to it, at some server or at all of them.
+pub(super) fn is_meant(rule: &Rule, attributes: &Attributes, servers: Servers) -> bool {
+    let holds_any = |list: &[Alternative], at| list.iter().any(|own| holds(own, attributes, at));
+    let opposite = match servers {
+        Servers::Any => Servers::All,
+        Servers::All => Servers::Any,
+    };
+    (rule.only_if.is_empty() || holds_any(&rule.only_if, servers))
+        && !holds_any(&rule.except_if, opposite)
+}
+
+/// A value as a key has it. Of the generator's IPv6 addresses, only the global ones start with
+/// `2001`, and none has a group between its /64 and its `::`. spec: rule-38
+pub(super) fn counted(value: &str) -> String {
+    match value.split_once("::") {
+        Some((prefix, _)) if prefix.starts_with("2001:") => format!("{prefix}::/64"),
+        _ => value.to_owned(),
+    }
 }
 
 fn value_of(entry: &Entry, attributes: &Attributes) -> Option<String> {
@@ -116,7 +165,7 @@ fn value_of(entry: &Entry, attributes: &Attributes) -> Option<String> {
         Some(pattern) if !matches(pattern, value) => None,
         // Any matching value names a shared counter, so this one stands for all.
         Some(pattern) if entry.shared => Some(pattern.replace('*', "1")),
-        _ => Some(value.clone()),
+        _ => Some(counted(value)),
     }
 }
 
@@ -161,8 +210,18 @@ pub(super) fn applies(rule: &Rule, attributes: &Attributes, flag_is_on: bool) ->
     };
     rule.mode() != Mode::Disabled
         && !is_switched_off
-        && (rule.only_if.is_empty() || rule.only_if.iter().any(|own| holds(own, attributes)))
-        && !rule.except_if.iter().any(|own| holds(own, attributes))
+        && is_meant(rule, attributes, Servers::Any)
+        && !blocks_proxy(rule, attributes)
+}
+
+/// Whether a rule would deny the trusted proxy only because a list has it. spec: lkp-10
+fn blocks_proxy(rule: &Rule, attributes: &Attributes) -> bool {
+    if rule.mode() != Mode::Deny || attributes["address"] != PROXY {
+        return false;
+    }
+    let mut unlisted = attributes.clone();
+    unlisted.remove("blocked");
+    !is_meant(rule, &unlisted, Servers::Any)
 }
 
 /// A dry run sets only other dry runs aside.
@@ -182,16 +241,19 @@ pub(in crate::drawn) fn select<'r>(
             applying.extend(check_of(rule, attributes));
         }
     }
+    // A path that only some servers take for a rule's does not lift the others.
+    let lifts = |by: &Check, other: &Rule| {
+        can_displace(&by.rule, other) && is_meant(&by.rule, attributes, Servers::All)
+    };
     let mut selected: Vec<Check> = Vec::new();
     for check in &applying {
         let rule = &check.rule;
         let is_replaced = rule.mode() != Mode::Unlimited
             && applying.iter().any(|other| {
-                other.rule.replaces.iter().any(|own| own == rule.limiter())
-                    && can_displace(&other.rule, rule)
+                other.rule.replaces.iter().any(|own| own == rule.limiter()) && lifts(other, rule)
             });
         let mut earlier = selected.iter();
-        let is_after_last = earlier.any(|own| own.rule.last && can_displace(&own.rule, rule));
+        let is_after_last = earlier.any(|own| own.rule.last && lifts(own, rule));
         if !is_replaced && !is_after_last {
             selected.push(check.clone());
         }
