@@ -48,6 +48,15 @@ def fetch(port: int, path: str, body: str | None = None) -> tuple[http.client.HT
         return response, response.read()
 
 
+def reserve_port(cleanup: contextlib.ExitStack) -> int:
+    """Binds a port without listening, which keeps it from others while its member is down."""
+    reserved = cleanup.enter_context(socket.socket())
+    reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reserved.bind(("127.0.0.1", 0))
+    port: int = reserved.getsockname()[1]
+    return port
+
+
 class Member:
     """One member's address and files, which stay the same across the upgrade."""
 
@@ -57,13 +66,10 @@ class Member:
         directory.mkdir()
         self.directory = directory
         self.is_new = False
+        self.admin_port: int | None = None
         self.is_keyed = (directory.parent / "keys").exists()
         self.process: subprocess.Popen[bytes] | None = None
-        # Bound but not listening, this keeps the port from others while the member is down.
-        reserved = cleanup.enter_context(socket.socket())
-        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        reserved.bind(("127.0.0.1", 0))
-        self.port: int = reserved.getsockname()[1]
+        self.port = reserve_port(cleanup)
         self.placeholder = socket.socket(type=socket.SOCK_DGRAM)
         self.placeholder.bind((next(GOSSIP_HOSTS), 0))
         host, port = self.placeholder.getsockname()
@@ -119,7 +125,7 @@ class Gabiond(Member):
             gossip["auth_key_file"] = str(self.directory.parent / "keys")
         config = {
             "envoy_bind": "127.0.0.1:0",
-            "admin_bind": "off",
+            "admin_bind": f"127.0.0.1:{self.admin_port}" if self.admin_port else "off",
             "json_bind": f"127.0.0.1:{self.port}",
             "storage": {"table_bytes": "4m"},
             "gossip": gossip,

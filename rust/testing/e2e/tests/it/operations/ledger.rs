@@ -12,6 +12,8 @@
 //!   more token.
 //! - A hit of the rule `stream` may be lost if an nginx worker counts it in a zone that a reload
 //!   has just copied.
+//! - Under an exact rule, an answer has the owner's reading, which may lack the latest hits of the
+//!   last release, or those that were admitted without it. The verdict must be right all the same.
 //! - An nginx that restarted while a rule was away may catch up after the rule returns.
 
 use std::ops::{Range, RangeInclusive};
@@ -148,6 +150,7 @@ impl Entry {
             Some(_) if answer.admitted && most < 1 => "excess",
             Some(_) if !answer.admitted && least >= 1 => "wrong denial",
             Some(quota) if quota.remaining < *ideal.start() => "charged too much",
+            Some(_) if rule.has_default_pace => return Ok(()),
             Some(quota) if quota.remaining > *ideal.end() => "hits are missing",
             Some(_) => return Ok(()),
         };

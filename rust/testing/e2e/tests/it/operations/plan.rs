@@ -134,8 +134,8 @@ impl FromStr for Plan {
 }
 
 const ROUTES: [&str; 3] = ["sighup", "post", "file"];
-const RULES: [&str; 8] = [
-    "yearly", "sliding", "slow", "quick", "zoned", "paced", "plans", "guarded",
+const RULES: [&str; 9] = [
+    "yearly", "sliding", "slow", "quick", "zoned", "paced", "plans", "guarded", "small",
 ];
 /// Refunds to rules that gabiond serves, and whose refill does not matter.
 const REFUNDS: &str = "refund:yearly:sliding:slow:guarded";

@@ -64,6 +64,9 @@ pub(crate) struct Rule {
     pub(crate) present: bool,
     /// Whether a denial bans the key until it is reset.
     pub(crate) bans: bool,
+    /// Whether it has no `pace`, so that its small limit is exact. The other rules are fast, since
+    /// an owner's answer would hide what the asking member has lost.
+    pub(crate) has_default_pace: bool,
     pub(crate) ideal: Ideal,
 }
 
@@ -83,6 +86,7 @@ impl Rule {
             period_s,
             present: true,
             bans: false,
+            has_default_pace: false,
             ideal: Ideal::new(textbook(algorithm, hits, period_s)),
         }
     }
@@ -142,7 +146,13 @@ impl Rule {
             Algorithm::CalendarMonth { .. } => options.push(("window", "calendar_month".into())),
             Algorithm::Bucket { burst } => options.push(("burst", burst.to_string())),
         }
-        options.extend(self.bans.then(|| ("ban", "1d".to_owned())));
+        if self.bans {
+            // Otherwise a check of no hits is denied at the limit, and so a reading could ban.
+            options.extend([("ban", "1d".to_owned()), ("overdraft", "false".to_owned())]);
+        }
+        if !self.has_default_pace {
+            options.push(("pace", "fast".to_owned()));
+        }
         options
     }
 }
@@ -190,6 +200,10 @@ pub(crate) fn initial_rules(tenants: u64, start_s: u64) -> Vec<Rule> {
             ..Rule::yearly("guarded", Source::Files, 12)
         },
         Rule::new("monthly", Source::Files, 40, 30 * DAY_S, month),
+        Rule {
+            has_default_pace: true,
+            ..Rule::yearly("small", Source::Files, 20)
+        },
     ];
     rules.extend((0..tenants).map(|n| Rule {
         domain: format!("gateway-{}", n % GATEWAYS),
