@@ -90,10 +90,12 @@ impl LabSpec {
 }
 
 /// A rule whose descriptor has the rule's name, with `limit` hits per `unit` (`d`, `m`, ...).
+/// It is fast however small, because the scenarios test the replication of counts. They
+/// read with checks of no hits, which must not make it record denied costs.
 pub fn rule(name: &str, limit: u64, unit: &str, more: &str) -> String {
     format!(
         "{{name: {name}, domain: {DOMAIN}, rate: {limit}r/{unit}{more}, \
-         descriptors: [{{key: {name}}}]}}"
+         descriptors: [{{key: {name}}}], pace: fast, overdraft: false}}"
     )
 }
 

@@ -24,7 +24,7 @@ pub(super) const RULES: &str = "
     gabion_limit_rule unless f:$binary_remote_addr rate=4000000000r/w except_if=$is_args;
     gabion_limit_rule pair g:$binary_remote_addr h:$uri rate=4000000000r/w;
     gabion_limit_rule burst e:$binary_remote_addr rate=1000000000r/s burst=1000000000;
-    gabion_limit_rule rejects $binary_remote_addr rate=1r/w limiter=rejects;";
+    gabion_limit_rule rejects $binary_remote_addr rate=1r/w limiter=rejects pace=fast;";
 
 /// A name, and the directives of its location.
 pub(super) type Case = (&'static str, &'static str);

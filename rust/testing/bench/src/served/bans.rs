@@ -29,7 +29,9 @@ pub(super) async fn measure(options: &ServedOptions) -> Result<Vec<Figure>, Benc
 }
 
 async fn of(options: &ServedOptions, by_hand: bool) -> Result<Vec<Figure>, BenchError> {
-    let (_dir, all) = members(options, MEMBERS, "rate: 10r/d, ban: 1h").await?;
+    // With an overdraft, the denied cost could reach the peers and deny there before the ban.
+    let rule = "rate: 10r/d, ban: 1h, pace: fast, overdraft: false";
+    let (_dir, all) = members(options, MEMBERS, rule).await?;
     let (mut clients, mut times) = (Vec::new(), Vec::new());
     for member in &all {
         clients.push(connect(member.envoy).await?);

@@ -42,7 +42,7 @@ fn rules(reload: u64) -> String {
     let rule = |name: &str, limit: &str| {
         format!("- {{name: {name}, domain: bench, descriptors: [{{key: {name}}}], {limit}}}\n")
     };
-    let extra = (reload % 2 == 1).then(|| rule("extra", "rate: 10r/d"));
+    let extra = (reload % 2 == 1).then(|| rule("extra", "rate: 10r/d, pace: fast"));
     format!(
         "exact_timeout_min: {TIMEOUT}\nstorage: {{table_bytes: 256m}}\nlimits:\n{}{}{}",
         extra.unwrap_or_default(),

@@ -30,7 +30,7 @@ async fn is_exhausted(client: &mut Client, key: usize) -> Result<bool, BenchErro
 }
 
 pub(super) async fn measure(options: &ServedOptions) -> Result<Vec<Figure>, BenchError> {
-    let (_dir, all) = members(options, MEMBERS, "rate: 1r/d").await?;
+    let (_dir, all) = members(options, MEMBERS, "rate: 1r/d, pace: fast").await?;
     let mut sender = connect(all[0].envoy).await?;
     let mut peer = connect(all[1].envoy).await?;
     let mut delays = Vec::new();

@@ -24,8 +24,9 @@ const LIMITS: &str = "
 flags: {search_trial: {default: on}}
 limits:
   - {name: api, domain: edge, descriptors: [{key: route, value: api}], rate: 600r/m}
-  - {name: probe, domain: edge, descriptors: [{key: probe}], rate: 60r/h}
-  - {name: login_fast, domain: edge, descriptors: [{key: login_fast}], rate: 5r/h, burst: 5}
+  - {name: probe, domain: edge, descriptors: [{key: probe}], rate: 60r/h, pace: fast}
+  - {name: login_fast, domain: edge, descriptors: [{key: login_fast}], rate: 5r/h, burst: 5,
+     pace: fast}
   - {name: login_exact, domain: edge, descriptors: [{key: login_exact}], rate: 5r/h, burst: 5,
      pace: exact}
   - {name: shop, domain: edge, descriptors: [{key: client}], rate: 1000r/m}

@@ -16,7 +16,7 @@ const HINTS: Record<Key, [label: string, hint: string]> = {
   pace: [
     'Pace',
     'fast: never denies below the limit. exact: asks the owner of the key. ' +
-      'strict: each member has a fixed share.',
+      'strict: each member has a fixed share. default: exact for a small limit, otherwise fast.',
   ],
 };
 
@@ -89,6 +89,7 @@ export class RulePanel {
     if (key === 'pace') {
       control = h('select', {});
       const paces = ['fast', 'exact', 'strict'];
+      control.append(h('option', { value: '' }, 'default'));
       control.append(...paces.map((pace) => h('option', {}, pace)));
     } else {
       control = h('input', { type: 'text', autocomplete: 'off', spellcheck: 'false' });
@@ -130,14 +131,13 @@ export class RulePanel {
   private showFields(): void {
     const words = takeApart(this.lines[this.line] ?? '');
     for (const [key, control] of this.inputs) {
-      control.value = words.fields[key] ?? (key === 'pace' ? 'fast' : '');
+      control.value = words.fields[key] ?? '';
     }
   }
 
   private typed(): void {
     const words: Words = takeApart(this.lines[this.line] ?? '');
     for (const [key, control] of this.inputs) words.fields[key] = control.value;
-    if (words.fields.pace === 'fast') delete words.fields.pace;
     this.lines[this.line] = putTogether(words);
     this.text.value = this.lines.join('\n');
     this.later();
