@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gabion_rule::{Matching, shared_ban};
+use gabion_rule::{Matching, Rule, shared_ban};
 
 use crate::config::catalog::{Bound, Catalog};
 use crate::config::settings::Settings;
@@ -262,14 +262,15 @@ fn map_inputs(source: &str, entries: &[Directive]) -> Vec<String> {
     inputs
 }
 
-/// Warnings about shared rules whose keys mean nothing on another instance.
-pub(crate) fn unshareable_keys(
+/// The shared rules whose keys mean nothing on another instance, each with the variable that makes
+/// it so. Unrelated clients would share their counters.
+pub(crate) fn unshareable_rules<'c>(
     outline: &[Directive],
-    catalog: &Catalog,
+    catalog: &'c Catalog,
     settings: &Settings,
-) -> Vec<String> {
+) -> Vec<(&'c Rule, &'static str)> {
     let definitions = Definitions::of_values(outline);
-    let mut warnings = Vec::new();
+    let mut found = Vec::new();
     for (bound, index) in catalog.rules.iter().zip(0..) {
         let inputs = definitions.inputs(key_variables(catalog, index));
         // A key that includes `$hostname` differs between instances anyway.
@@ -277,14 +278,27 @@ pub(crate) fn unshareable_keys(
             continue;
         }
         if let Some(variable) = PER_INSTANCE.iter().find(|name| inputs.contains(**name)) {
-            let name = &bound.rule.name;
-            let place = bound.rule.place.as_ref();
-            let place = place.map_or(String::new(), |place| format!(" at {place}"));
-            warnings.push(format!(
-                "the key of \"{name}\"{place} depends on ${variable}, which means nothing on \
-                 another instance, so unrelated clients share a counter; add local"
-            ));
+            found.push((&bound.rule, *variable));
         }
+    }
+    found
+}
+
+/// Warnings about the [`unshareable_rules`] that cannot be local, because they ask for owners.
+pub(crate) fn unshareable_keys(
+    outline: &[Directive],
+    catalog: &Catalog,
+    settings: &Settings,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (rule, variable) in unshareable_rules(outline, catalog, settings) {
+        let name = &rule.name;
+        let place = rule.place.as_ref();
+        let place = place.map_or(String::new(), |place| format!(" at {place}"));
+        warnings.push(format!(
+            "the key of \"{name}\"{place} depends on ${variable}, which means nothing on another \
+             instance, so unrelated clients share a counter; add $hostname to the key"
+        ));
     }
     warnings
 }

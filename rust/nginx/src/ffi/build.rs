@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 
 use gabion_driver::monotonic_now;
 use gabion_observe::events::receiver_problem;
-use gabion_rule::block_lists;
+use gabion_rule::{Pace, block_lists};
 
 use super::body::Body;
 use super::conf::{Compiled, Draft, PerBlock, Plan, Ready};
@@ -27,7 +27,8 @@ use crate::config::lint::neighbours::Neighbours;
 use crate::config::lint::outline::Directive;
 use crate::config::lint::timing::Inputs;
 use crate::config::lint::{
-    http3, misplaced_limits, missed_prefixes, shared_bans, unshareable_keys, unused_rules_file,
+    http3, misplaced_limits, missed_prefixes, shared_bans, unshareable_keys, unshareable_rules,
+    unused_rules_file,
 };
 use crate::config::settings::Settings;
 use crate::config::stock::Family;
@@ -158,8 +159,7 @@ impl Draft {
         {
             self.settings.defines_remote_address = known.is_defined(REMOTE_ADDRESS);
         }
-        let settings = &self.settings;
-        let catalog = Catalog::build(settings, shared_hasher(settings).as_ref())?;
+        let catalog = self.build_catalog()?;
         self.warn(receiver_problem(&catalog.table));
         self.settings.addresses.find_forwarded_keys(&catalog);
         let settings = &self.settings;
@@ -182,6 +182,27 @@ impl Draft {
             named,
         });
         Ok(())
+    }
+
+    /// Builds the catalog. A rule whose key means nothing on another instance becomes local, unless
+    /// it states a pace or a queue that needs the cluster.
+    fn build_catalog(&mut self) -> Result<Catalog, ConfError> {
+        let hasher = shared_hasher(&self.settings);
+        let catalog = Catalog::build(&self.settings, hasher.as_ref())?;
+        let (Some(outline), Some(_)) = (&self.outline, self.settings.gossip_bind()) else {
+            return Ok(catalog);
+        };
+        let mut has_changed = false;
+        for (rule, _) in unshareable_rules(outline, &catalog, &self.settings) {
+            if rule.is_exact_by_default() || rule.effective_pace() == Pace::Fast {
+                self.settings.sharing.local_rules.insert(rule.name.clone());
+                has_changed = true;
+            }
+        }
+        if has_changed {
+            return Catalog::build(&self.settings, hasher.as_ref());
+        }
+        Ok(catalog)
     }
 
     /// Logs the warnings that are new.

@@ -16,7 +16,7 @@ use crate::limits::{RULES_MAX, ZONE_BYTES_MAX, ZONE_BYTES_MIN, ZONES_MAX};
 pub(crate) struct Sharing {
     /// The zones and the rules that were declared `local`.
     pub(crate) local_zones: BTreeSet<String>,
-    local_rules: BTreeSet<String>,
+    pub(crate) local_rules: BTreeSet<String>,
     /// For each token bucket, the smallest depth (the burst plus one) that any location gives it.
     /// Replication must be precise enough for that depth.
     pub(crate) least_bursts: BTreeMap<String, u32>,
