@@ -2,7 +2,8 @@
 //!
 //! A *limiter* is `limit_req` or `limit_conn`, with or without the prefix. Rules run first, and a
 //! redirect can lead to a further limiter, so the rejection is known only after the charge. The
-//! quotas are then refunded, and the rules that charge after the response charge nothing.
+//! quotas are then refunded, and the rules that charge after the response charge nothing. The same
+//! holds if a rule that runs after the access checks denies the request.
 //!
 //! A request that an upstream has answered or an access check has refused keeps its charges.
 //! Otherwise a client could guess passwords for free, by flooding the error page of a wrong
@@ -25,7 +26,7 @@ use crate::request::evaluate::{Access, Refundable, RequestContext as _, State, i
 pub(super) fn are_possible(draft: &Draft, catalog: &Catalog) -> bool {
     let has_zone = draft.stock.iter().any(|zones| zones.is_mentioned());
     let mut rules = catalog.table.rules().iter();
-    (has_zone || draft.neighbours.has_any_limiter)
+    (has_zone || draft.neighbours.has_any_limiter || draft.defers_limits)
         && rules.any(|rule| is_quota(rule) || rule.charge.is_some() || rule.reserve)
 }
 
@@ -48,7 +49,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
 }
 
 fn is_rejected<'r>(r: impl Subject<'r>, state: &State<'_>) -> bool {
-    state.is_rejected_by_zone() || r.is_rejected_by_nginx()
+    state.is_rejected_after_rules() || r.is_rejected_by_nginx()
 }
 
 /// Undoes the charges of a request that a limiter has rejected. It may be called repeatedly.

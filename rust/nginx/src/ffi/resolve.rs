@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use gabion_pipeline::run::Sole;
 use gabion_pipeline::stats::Counter;
-use gabion_rule::dependencies;
 use gabion_rule::price::Price;
+use gabion_rule::{RuleTable, dependencies};
 
 use super::conf::{Draft, Limits, LocConf, Plan};
 use super::parser::Conf;
@@ -237,6 +237,29 @@ struct Phases {
 }
 
 impl Phases {
+    /// Adds the rules of a domain. If only some are late, the others stay early, so that they still
+    /// count failed logins.
+    fn add_domain(
+        &mut self,
+        table: &RuleTable,
+        name: &str,
+        is_deferred: bool,
+        is_late: impl Fn(u16) -> bool,
+    ) {
+        let all = table.request_rules(name.as_bytes());
+        if !all.iter().any(|at| is_late(*at)) {
+            let limits = self.get_mut(is_deferred);
+            limits.domain = Some(name.into());
+            limits.program = table.program(name.as_bytes()).cloned();
+            return;
+        }
+        let (late, early): (Vec<_>, Vec<_>) = all.iter().partition(|at| is_late(**at));
+        for (limits, rules) in [(&mut self.early, early), (&mut self.deferred, late)] {
+            limits.domain = Some(name.into());
+            limits.program = Some(Arc::new(table.program_of(&rules)));
+        }
+    }
+
     fn get_mut(&mut self, is_deferred: bool) -> &mut Limits {
         if is_deferred {
             &mut self.deferred
@@ -316,22 +339,7 @@ fn select(loc: &LocConf, draft: &Draft, plan: &Plan) -> Result<Phases, ConfError
     if let Some(Domain::Of(name)) = &loc.level.domain {
         catalog.check_domain(name)?;
         after_access.check_domain(catalog, name)?;
-        let all = catalog.table.request_rules(name.as_bytes());
-        let mut parts = vec![(
-            after_access.defers(name),
-            catalog.table.program(name.as_bytes()).cloned(),
-        )];
-        // The other rules of the domain stay early, so that they still count failed logins.
-        if !loc.late_rules.is_empty() && all.iter().any(|at| is_late(*at)) {
-            let (late, early): (Vec<_>, Vec<_>) = all.iter().partition(|at| is_late(**at));
-            let program = |rules| Some(Arc::new(catalog.table.program_of(rules)));
-            parts = vec![(false, program(&early)), (true, program(&late))];
-        }
-        for (is_deferred, program) in parts {
-            let phase = phases.get_mut(is_deferred);
-            phase.domain = Some(name.as_str().into());
-            phase.program = program;
-        }
+        phases.add_domain(&catalog.table, name, after_access.defers(name), is_late);
     }
     for limit in &loc.limit_req.limits {
         let rule = finder.rule_of_zone(Family::Req, limit)?;

@@ -204,8 +204,9 @@ impl Validator<'_> {
 
     /// Combines `pace` with `members`.
     ///
-    /// Without `pace` this gives `fast`, which `Rule::imply_pace` may then change. Only `strict` divides the limit into a fixed number of shares, so it
-    /// requires `members` (1 to 65,535), and the other paces reject that option.
+    /// Without `pace` this gives `fast`, which `Rule::imply_pace` may then change. Only `strict`
+    /// divides the limit into a fixed number of shares, so it requires `members` (1 to 65,535), and
+    /// the other paces reject that option.
     // defines: rule-33
     fn pace(&mut self, limit: Option<&Limit>) -> Pace {
         let config = self.config;

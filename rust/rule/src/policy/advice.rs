@@ -333,10 +333,7 @@ mod tests {
             ("limitr: a", "did you mean limiter?"),
             ("timeout: 1s", "did you mean queue_timeout?"),
             ("flags: {}", "it belongs at the top level"),
-            (
-                "zzz: 1",
-                "the usual keys are name, by, rate,",
-            ),
+            ("zzz: 1", "the usual keys are name, by, rate,"),
         ] {
             let error = errors(&rule_with(setting));
             assert!(error.contains(&format!("unknown key; {advice}")), "{error}");

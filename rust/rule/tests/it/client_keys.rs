@@ -61,7 +61,8 @@ fn a_condition_sees_the_whole_address() {
     for options in ["", "ipv4_prefix: 24, ipv6_prefix: 56"] {
         let table = table(&format!(
             "attributes: {{client: {{client_address: {{{options}}}}}}}
-limits: [{{name: r, by: client, rate: 1r/s, except_if: [{{client: ['2001:db8::1', 192.0.2.0/30]}}]}}]"
+limits:
+- {{name: r, by: client, rate: 1r/s, except_if: [{{client: ['2001:db8::1', 192.0.2.0/30]}}]}}"
         ));
         for (peer, expected) in [
             ("2001:db8::1", ""),

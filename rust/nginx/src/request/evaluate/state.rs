@@ -166,14 +166,12 @@ impl<'r> State<'r> {
         self.done.get() & REJECTED != 0
     }
 
-    /// Whether `gabion_limit_req` or `gabion_limit_conn` has rejected it.
-    pub(crate) fn is_rejected_by_zone(&self) -> bool {
-        let stages = [
-            Stage::LimitReq,
-            Stage::LimitReqAfterAccess,
-            Stage::LimitConn,
-        ];
-        let mut latest = stages.into_iter().filter_map(|stage| self.latest(stage));
+    /// Whether a limit that follows its early rules has rejected it: a zone, or a deferred rule.
+    pub(crate) fn is_rejected_after_rules(&self) -> bool {
+        let stages = Stage::ALL
+            .into_iter()
+            .filter(|stage| *stage != Stage::Rules);
+        let mut latest = stages.filter_map(|stage| self.latest(stage));
         latest.any(|evaluation| evaluation.answer.status == Status::Rejected)
     }
 
