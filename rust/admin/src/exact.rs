@@ -19,6 +19,7 @@ pub(crate) struct Exactness<'e> {
     state: Option<&'e LimiterReport>,
     /// The name of the rule's counters on the wire, which is a hash.
     name: u64,
+    is_by_default: bool,
 }
 
 impl<'e> Exactness<'e> {
@@ -34,7 +35,14 @@ impl<'e> Exactness<'e> {
             report,
             state,
             name,
+            is_by_default: rules.rules()[rule].is_exact_by_default(),
         })
+    }
+
+    /// Whether the rule is exact only by default, and a peer decides it locally. That is no fault,
+    /// since the two share their counts, and nobody has asked for more. spec: pace-11
+    pub(crate) fn is_shared_with_local_peer(&self) -> bool {
+        self.is_by_default && self.reason() == Some("peer_not_exact")
     }
 
     /// Why the rule is not exact at present, if it is not.

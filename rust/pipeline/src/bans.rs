@@ -199,7 +199,7 @@ impl Batch {
             };
             // If its rule were enforced, this request would wait in a queue and not be denied.
             let would_wait = check.is_queued && check.is_dry_run();
-            if check.ban != BanState::Clear || !is_over || would_wait {
+            if check.ban != BanState::Clear || !is_over || would_wait || check.only_reads {
                 continue;
             }
             let Some((keys, ban)) = check.ban_in(store) else {

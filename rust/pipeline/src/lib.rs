@@ -177,6 +177,9 @@ pub struct Check {
     pub notifies: bool,
     /// Set by an adapter that decides it from local counts and without a queue, whatever its rule.
     pub stays_local: bool,
+    /// Set by an adapter whose caller may only want to know what remains, so that a denial starts
+    /// no ban.
+    pub only_reads: bool,
     /// Set if its rule's queue is [implied](gabion_rule::queue::Queue::is_implied).
     awaits_only_attempts: bool,
     /// Set by [`Batch::apply`] if the key's owner grants the quota.
@@ -224,6 +227,7 @@ impl Check {
             is_trial: false,
             notifies: false,
             stays_local: false,
+            only_reads: false,
             awaits_only_attempts: false,
             is_exact: false,
             is_turned_away: false,

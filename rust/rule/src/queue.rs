@@ -5,6 +5,7 @@
 //! example, a rule for a vendor's API has one counter for all customers, and `fair_by: customer`
 //! keeps one busy customer from starving the others.
 
+use crate::address_keys::AddressForm;
 use crate::attributes::value::Values;
 use crate::bindings::UNBOUND;
 use crate::duration::shorten;
@@ -87,7 +88,7 @@ pub fn rank<'t>(
         // without the `$`.
         let key = tenants.trim_start_matches('$').as_bytes();
         for (other_index, other) in (0..=RuleIdx::MAX).zip(table.rules()) {
-            if other.domain != rule.domain || other.queue.is_none() {
+            if other.domain != rule.domain || other.stated_queue().is_none() {
                 continue;
             }
             // If the other queue is keyed by this rule's tenant, the other is the client's own
@@ -149,6 +150,8 @@ impl Tenant {
         if value.is_empty() {
             return Tenant::NONE;
         }
+        let network = AddressForm::Text.counted(value);
+        let value = network.as_deref().unwrap_or(value);
         // The identity is a constant, so that a value is the same tenant under every rule.
         let key = hasher.key(&CounterIdentity([0; 16]), &[(b"tenant", value)], 0);
         Tenant::from_bits(key.a)

@@ -399,6 +399,7 @@ impl Findings {
         let exact = ExactReport::of(instance);
         let inexact = Limit::all(instance).filter(|limit| {
             let reason = Exactness::of(instance.rules(), exact.as_ref(), limit.index)
+                .filter(|rule| !rule.is_shared_with_local_peer())
                 .and_then(|rule| rule.reason());
             reason.is_some_and(|reason| reason != "starting")
         });

@@ -51,6 +51,7 @@ pub(super) fn infer_overdrafts(policy: &Policy, checks: &mut [Check]) {
         }
         let checked = &policy.state(check.rule).checked;
         if check.hits == 0 {
+            check.only_reads = true;
             checked.set();
             policy.budgets.set();
         }

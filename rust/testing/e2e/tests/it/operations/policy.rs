@@ -147,8 +147,7 @@ impl Rule {
             Algorithm::Bucket { burst } => options.push(("burst", burst.to_string())),
         }
         if self.bans {
-            // Otherwise a check of no hits is denied at the limit, and so a reading could ban.
-            options.extend([("ban", "1d".to_owned()), ("overdraft", "false".to_owned())]);
+            options.push(("ban", "1d".to_owned()));
         }
         if !self.has_default_pace {
             options.push(("pace", "fast".to_owned()));

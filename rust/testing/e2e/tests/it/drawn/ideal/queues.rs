@@ -75,7 +75,7 @@ fn rank(rule: &Rule, policy: &Policy) -> (bool, bool, u64, usize) {
     let queued = policy
         .rules
         .iter()
-        .filter(|other| other.queue_size().is_some() && other.domain == rule.domain);
+        .filter(|other| other.queue.is_some() && other.domain == rule.domain);
     let mut keys = queued.flat_map(|other| &other.descriptors);
     let is_shared = keys.any(|entry| rule.queue_fair_by.as_ref() == Some(&entry.key));
     let is_slot = rule.concurrency.is_some();
@@ -229,7 +229,8 @@ impl Ideal {
 
     fn tenant(&self, waiter: &Waiter) -> Option<String> {
         let name = waiter.line.rule.queue_fair_by.as_deref()?;
-        self.attributes(&waiter.request.client).remove(name)
+        let value = self.attributes(&waiter.request.client).remove(name)?;
+        Some(super::select::counted(&value))
     }
 
     /// The waiters of a lane, the first in front. spec: que-2

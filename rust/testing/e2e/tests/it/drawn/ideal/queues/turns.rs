@@ -82,6 +82,7 @@ impl Ideal {
             excess = excess.or(Range::default());
         }
         let tenant = self.attributes(&request.client).remove(by.as_str());
+        let tenant = tenant.as_deref().map(super::super::select::counted);
         let balance = self.balances.entry((line_of(check), tenant)).or_default();
         *balance = balance.plus(excess);
     }
