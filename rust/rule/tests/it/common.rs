@@ -4,9 +4,9 @@ use gabion_rule::attributes::given::with_given;
 use gabion_rule::policy::parse_limits;
 use gabion_rule::{Aside, Context, FlagStates, Key, KeyHasher, Rule, RuleTable, Scan};
 
-pub const HASHER_SECRET: [u8; 16] = [1; 16];
+pub(crate) const HASHER_SECRET: [u8; 16] = [1; 16];
 
-pub fn rule(options: &str) -> Rule {
+pub(crate) fn rule(options: &str) -> Rule {
     let policy = parse_limits("test", &format!("limits: [{{name: r, {options}}}]"));
     policy
         .unwrap_or_else(|errors| panic!("{errors:?}"))
@@ -15,14 +15,14 @@ pub fn rule(options: &str) -> Rule {
 }
 
 /// The table of an adapter that is given requests.
-pub fn table(yaml: &str) -> RuleTable {
+pub(crate) fn table(yaml: &str) -> RuleTable {
     let mut policy = parse_limits("test", yaml).unwrap_or_else(|errors| panic!("{errors:?}"));
     policy.rules.iter_mut().for_each(Rule::apply_to_requests);
     RuleTable::with_attributes(policy.rules, &policy.attributes).expect("rules")
 }
 
 /// The name and the key of each rule of the domain `api` that applies.
-pub fn applying(table: &RuleTable, request: &[(&str, &str)]) -> Vec<(String, Key)> {
+pub(crate) fn applying(table: &RuleTable, request: &[(&str, &str)]) -> Vec<(String, Key)> {
     let context = Context {
         hasher: &KeyHasher::new(HASHER_SECRET),
         generation: &|_| 0,
@@ -48,11 +48,11 @@ pub fn applying(table: &RuleTable, request: &[(&str, &str)]) -> Vec<(String, Key
     all
 }
 
-pub fn names(table: &RuleTable, request: &[(&str, &str)]) -> String {
+pub(crate) fn names(table: &RuleTable, request: &[(&str, &str)]) -> String {
     Vec::from_iter(applying(table, request).into_iter().map(|(name, _)| name)).join(" ")
 }
 
 /// The key under the first rule that applies.
-pub fn key(table: &RuleTable, request: &[(&str, &str)]) -> Option<Key> {
+pub(crate) fn key(table: &RuleTable, request: &[(&str, &str)]) -> Option<Key> {
     applying(table, request).first().map(|(_, key)| *key)
 }
