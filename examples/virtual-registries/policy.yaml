@@ -5,14 +5,12 @@
 # throttle and the plan caps to a limit of their own, for each address and group.
 
 attributes:
-  # Whose X-Forwarded-For is believed: the proxies in front of this one. The prefix keeps all
-  # addresses of an IPv6 subscriber on one side of the flag's percentage.
+  # Whose X-Forwarded-For is believed: the proxies in front of this one.
   client_ip:
     client_address:
       peer: peer
       forwarded: forwarded
       trusted_proxies: [127.0.0.1, "::1"]
-      ipv6_prefix: 64
   # /api/v4/virtual_registries/packages/maven/42/com/example/...: 42
   registry_id:
     capture:

@@ -355,6 +355,25 @@ limits:
     )
 
 
+def addresses(folder: Folder) -> None:
+    ann = "2001:db8:1:2::1"
+    eve = "2001:db8:1:3::1"
+    rules = rule("quota", "rate: 1000r/d") + rule("guarded", "rate: 1r/m, ban: 1d")
+    with folder.running(f"{STORAGE_WITH_STATE}limits:\n{rules}"):
+        folder.spend(f"quota={ann}", 7)
+        wait_for("a denial", lambda: folder.call(f"guarded={ann}")["overallCode"] != "OK")
+        folder.post(f"/ban?limiter=quota&entry=quota={eve}&for=1d")
+    folder.about("An IPv6 client keeps its quota, and goes on to use it")
+    folder.expect(f"quota={ann}", "quota 992")
+    folder.expect(f"quota={ann}", "quota 991")
+    folder.about("IPv6 clients keep an automatic and a manual ban")
+    folder.expect(f"guarded={ann}", "guarded 0 OVER")
+    folder.expect(f"quota={eve}", "quota 0 OVER")
+    folder.about("The addresses of any other subscriber share one count")
+    folder.expect("quota=2001:db8:1:4::1", "quota 999")
+    folder.expect("quota=2001:db8:1:4::2", "quota 998")
+
+
 # Each case, with the first release that has its files.
 CASES: dict[str, tuple[str, Callable[[Folder], None]]] = {
     "key-files": ("0.1.0", partial(member, gossip=GOSSIP + KEY_FILES)),
@@ -365,6 +384,7 @@ CASES: dict[str, tuple[str, Callable[[Folder], None]]] = {
     "departure": ("0.4.0", departure),
     "names": ("0.4.0", names),
     "stale-list": ("0.4.0", stale_list),
+    "addresses": ("0.5.0", addresses),
 }
 
 

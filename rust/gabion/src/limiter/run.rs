@@ -14,7 +14,7 @@ use gabion_observe::zero_hits::warn_if_slot_is_skipped;
 use gabion_pipeline::ReferenceMode;
 use gabion_pipeline::lifecycle::{Decided, End, Estimate};
 use gabion_pipeline::run::{Charged, Progress};
-use gabion_rule::{ClusterTime, Dropped, RuleIdx};
+use gabion_rule::{ClusterTime, Dropped, Rule, RuleIdx};
 
 use super::budget;
 use super::clock::Stopwatch;
@@ -569,9 +569,12 @@ impl Request<'_> {
         for check in &batch.checks {
             // Nothing that was asked for is lost if the rule asks no owner or only does so by
             // default, or if this member's own table is the only one.
-            let rule = &rules.rules()[usize::from(check.rule)];
-            if !rule.asks_owner() || rule.is_exact_by_default() || !services.owners.is_asking() {
+            let asks = |rule: &&Rule| rule.asks_owner() && !rule.is_exact_by_default();
+            let Some(rule) = rules.rule(check.rule).filter(asks) else {
                 continue;
+            };
+            if !services.owners.is_asking() {
+                return;
             }
             if reporter.local_checks.pass_by_cluster_time(now) {
                 let rule = &rule.name;

@@ -80,6 +80,18 @@ async fn a_banned_network_is_denied_by_the_layer_and_by_a_check() {
 }
 
 #[tokio::test]
+async fn a_rule_without_match_applies_to_a_request_with_more_attributes() {
+    let limiter = limiter("rate: 1r/d, burst: 2");
+    let attributes = [("key", "k"), ("plan", "pro")];
+    assert!(limiter.check(&attributes).is_allowed());
+    let layer = RateLimitLayer::new(limiter, move |_| attributes);
+    let mut app = Router::new().route("/", get("")).layer(layer);
+    for expected in [200, 429] {
+        assert_eq!(status(&mut app, request("/")).await, expected);
+    }
+}
+
+#[tokio::test]
 async fn a_nested_router_matches_the_full_path() {
     let limiter = limiter("rate: 1r/d, burst: 1, match: request, only_if: [{path: /api/v1/*}]");
     let layer = RateLimitLayer::new(limiter, |_| [("key", "k")]);

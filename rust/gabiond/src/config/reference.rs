@@ -195,6 +195,7 @@ pub(super) fn load(
 fn make_exact(policy: &mut Policy) {
     for rule in &mut policy.rules {
         rule.pace = gabion_rule::Pace::Exact;
+        rule.is_pace_implied = false;
     }
 }
 

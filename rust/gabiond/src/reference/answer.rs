@@ -193,11 +193,7 @@ impl Reference {
         response: &mut RateLimitResponse,
     ) {
         let mut outcomes = SmallVec::<[Outcome; 16]>::new();
-        outcomes.extend(
-            summary
-                .findings()
-                .map(|finding| Outcome::of(finding, summary)),
-        );
+        outcomes.extend(summary.findings().map(|found| Outcome::of(found, summary)));
         let process = policy.process;
         let stats = process.and_then(|process| process.stats.as_ref());
         // The last descriptor that is over its limit, and the metadata of the limits that are not.

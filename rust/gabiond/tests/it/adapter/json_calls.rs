@@ -132,8 +132,8 @@ fn an_empty_key_is_reset_as_it_is_listed() {
 
 const JOBS: &str = "json_bind: 127.0.0.1:0
 limits:
-- {name: jobs, domain: d, descriptors: [{key: user}], concurrency: 9, expiry: 1h}
-- {name: calls, domain: d, descriptors: [{key: user}], rate: 100r/d}
+- {name: jobs, domain: d, descriptors: [{key: user}], concurrency: 9, expiry: 1h, pace: fast}
+- {name: calls, domain: d, descriptors: [{key: user}], rate: 100r/d, pace: fast}
 ";
 const ANN: &str =
     r#"{"domain": "d", "descriptors": [{"entries": [{"key": "user", "value": "a"}]}]}"#;

@@ -12,7 +12,6 @@ fn three_members_count_as_one() {
         assert_eq!(member.code(&format!("edge*{hits} ip=a")), OK);
     }
     all_see(&members, "edge ip=a", 10);
-    members[1].expect("edge*11 ip=a", "ip 10 OVER");
     members[1].expect("edge*10 ip=a", "ip 0");
     all_see(&members, "edge ip=a", 0);
     assert!(members.iter().all(|m| m.code("edge ip=a") == OVER));

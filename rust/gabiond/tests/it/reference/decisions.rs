@@ -47,7 +47,7 @@ fn each_descriptor_gets_a_status_and_only_an_admitted_request_is_charged() {
     member.expect("edge*7 ip=d*0", "ip 3");
     member.expect("edge*7 ip=d*2", "ip 1");
     member.expect("edge*0 ip=d", "ip 0");
-    member.expect("edge ip=d*0", "ip 0");
+    member.expect("edge ip=d*0", "ip 0 OVER");
     // Identical descriptors add up, and the order of entries does not matter.
     assert_eq!(member.admits("edge ip=e ip=e"), 1);
     member.expect("edge ip=e", "ip 0");

@@ -13,7 +13,7 @@ const PATIENT: &str = "exact_timeout_min: 2m\njson_bind: 127.0.0.1:0\n";
 const RULES: &str = "limits:
 - {name: k, domain: d, rate: 5r/h, pace: exact, descriptors: [{key: k}]}
 - {name: once, domain: d, rate: 1r/h, pace: exact, descriptors: [{key: once}]}
-- {name: fast, domain: d, rate: 9r/h, descriptors: [{key: fast}]}
+- {name: fast, domain: d, rate: 9r/h, pace: fast, descriptors: [{key: fast}]}
 - {name: cost, domain: d, rate: 9r/h, pace: exact, overdraft: true, descriptors: [{key: cost}]}
 - {name: login, domain: d, match: request, rate: 1r/h, pace: exact, descriptors: [{key: user}],
    charge: {after: response, status: [401]}}
@@ -122,6 +122,37 @@ fn any_member_takes_the_report_of_a_response() {
     members[0].expect("d user=a", "login 1");
     members[1].hit("d user=a,status=401");
     assert_eq!(burst(&members, "d user=a"), 0);
+}
+
+// spec: pace-11
+#[test]
+fn a_small_limit_without_a_pace_holds_against_a_burst() {
+    let rules = "limits: [{name: k, domain: d, by: k, rate: 5r/h}]";
+    let members = cluster::<3>(&format!("{PATIENT}{rules}"));
+    await_owners(&members, 1);
+    assert_eq!(burst(&members, "d k=a"), 5);
+}
+
+// spec: pace-11, exa-10
+#[tokio::test(flavor = "multi_thread")]
+async fn by_default_an_attempt_is_held_only_for_a_caller_that_promises_its_status() {
+    const PROMISED: &str = "d user=a gabion_will_report=status";
+    let member = Member::start(&format!(
+        "{PATIENT}limits:
+- {{name: login, domain: d, by: user, rate: 1r/h, charge: {{after: response, status: [401]}}}}"
+    ));
+    let client = member.client().await;
+    let code = async |text| park(&member, &client, text).await.await.unwrap();
+    for _ in 0..3 {
+        assert_eq!(code("d user=a").await, OK);
+    }
+    assert_eq!(code(PROMISED).await, OK);
+    for (status, expected) in [("d user=a,status=200", OK), ("d user=a,status=401", OVER)] {
+        let next = park(&member, &client, PROMISED).await;
+        member.wait_state("/rules/0/queue/waiting", 1);
+        code(status).await;
+        assert_eq!(next.await.unwrap(), expected, "after {status}");
+    }
 }
 
 #[tokio::test]

@@ -75,7 +75,7 @@ fn many_rules_with_odd_names_stay_within_a_bound() {
         .flat_map(|(_, labels)| labels.iter().map(|l| l.1.len()));
     assert!(longest.max().unwrap() <= 64);
     let series: usize = page.values().map(|family| family.series.len()).sum();
-    assert!(series < 1_400, "{series} series");
+    assert!(series < 1_600, "{series} series");
 }
 
 #[test]

@@ -22,7 +22,7 @@ fn member() -> gabion_server::member::Member {
             let mode = if *enforced { "enforce" } else { "dry_run" };
             format!(
                 "- {{name: {name}, domain: d, limiter: {name}, rate: {limit}r/w, mode: {mode}, \
-                 descriptors: [{{key: {key}}}]}}\n"
+                 overdraft: false, descriptors: [{{key: {key}}}]}}\n"
             )
         })
         .collect();

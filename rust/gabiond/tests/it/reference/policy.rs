@@ -91,7 +91,7 @@ fn conditions_pick_and_exempt_and_a_denial_carries_what_its_rule_says() {
     json!(headers(&denied))
         .assert_fields("content-type=application/json x-registry=\"2.0\" ratelimit-name=general");
     assert!(headers(&denied).contains_key("retry-after"));
-    for path in ["/elsewhere", "/api/v4/internal/x", "/api?x=/api/y"] {
+    for path in ["/elsewhere", "/api/v4/internal/x", "/apis?x=/api/y"] {
         assert_eq!(member.code(&get(path)), OK, "{path}");
     }
     for (entries, code) in [

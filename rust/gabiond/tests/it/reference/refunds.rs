@@ -81,7 +81,9 @@ fn a_call_can_spend_its_own_refund_and_its_descriptors_must_fit_together() {
 // spec: bud-6
 #[test]
 fn any_member_takes_a_refund_and_a_new_member_learns_of_it() {
-    let members = cluster::<3>(RULES);
+    // The checks with 0 hits only read here, so a denied cost is not to be recorded.
+    let rules = RULES.replace("descriptors", "overdraft: false, descriptors");
+    let members = cluster::<3>(&rules);
     for kind in KINDS {
         let key = format!("d {kind}=a");
         assert_eq!(members[0].code(&format!("{key}*1000")), OK);
@@ -92,7 +94,7 @@ fn any_member_takes_a_refund_and_a_new_member_learns_of_it() {
         assert_eq!(members[2].code(&format!("{key}*600")), OK, "{kind}");
         all_see(&members, &key, 100);
     }
-    let late = Member::start_gossiping(RULES);
+    let late = Member::start_gossiping(&rules);
     introduce(&[&members[0], &members[1], &members[2], &late]);
     KINDS
         .iter()

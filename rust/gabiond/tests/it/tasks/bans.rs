@@ -164,7 +164,7 @@ fn only_a_limit_on_concurrency_bans_for_requests_in_flight() {
             descriptors: [{key: tokens}]}\n\
          - {name: open, domain: d, concurrency: 1, ban: 2d, descriptors: [{key: open}]}\n",
     );
-    crate::reference::exact::await_owners(&members, 1);
+    crate::reference::exact::await_owners(&members, 3);
     for call in ["d user=a", "d*9 tokens=a", "d open=a"] {
         assert_eq!(members[0].code(call), OK);
         wait_for(call, || members[0].code(call) == OVER);

@@ -38,24 +38,65 @@ fn admitted(member: &impl Calls, call: &str, charge: u64) -> usize {
     passed.inspect(|_| drop(member.hit(&charge))).count()
 }
 
+// spec: rule-34
 #[test]
-fn a_budget_with_overdraft_runs_out_under_every_algorithm() {
+fn a_budget_runs_out_under_every_algorithm() {
     for algorithm in [
         "rate: 1000r/d",
         "rate: 1000r/d, bucket: 1h",
         "rate: 1r/h, burst: 1000",
     ] {
         for (hits, expected) in [(300, 4), (250, 4), (5_000, 1), (u64::MAX, 1)] {
-            let member = in_process(&native(&format!("{algorithm}, overdraft: true")));
-            assert_eq!(
-                admitted(&member, "d a=v", hits),
-                expected,
-                "{algorithm}: {hits}"
-            );
+            for option in ["", ", overdraft: true"] {
+                let options = format!("{algorithm}{option}");
+                let member = in_process(&native(&options));
+                let found = admitted(&member, "d a=v", hits);
+                assert_eq!(found, expected, "{options}: {hits}");
+            }
         }
     }
     let dry = in_process(&native("rate: 1000r/d, overdraft: true, mode: dry_run"));
     assert_eq!(admitted(&dry, "d a=v", 300), 30);
+}
+
+#[test]
+fn a_denied_cost_uses_no_quota_until_the_rule_is_checked_with_0_hits() {
+    let member = in_process(&native("rate: 1000r/d"));
+    member.expect("d a=v*1001", "tokens 1000 OVER");
+    member.expect("d a=v*0", "tokens 1000");
+    member.expect("d a=v*1001", "tokens 0 OVER");
+}
+
+#[test]
+fn a_denied_call_of_1_hit_uses_no_budget() {
+    let closed = "- {name: closed, domain: d, descriptors: [{key: b}], rate: 1r/d}\n";
+    let member = in_process(&(native("rate: 1000r/d") + closed));
+    member.expect("d a=v*0 b=v", "tokens 1000, closed 0");
+    member.expect("d a=v b=v", "tokens 1000, closed 0 OVER");
+    member.expect("d a=v*0", "tokens 1000");
+}
+
+#[test]
+fn a_denied_cost_is_never_billed() {
+    let files = directory(&[("plans.txt", "v pro\n")]);
+    let member = in_process(&format!(
+        "attributes: {{plan: {{lookup: {{from: a, file: '{0}/plans.txt', copy_dir: '{0}'}}}}}}
+limits:
+- {{name: tokens, domain: d, by: a, rate: 10r/d, tiers: {{by: plan, rates: {{pro: 1000r/d}}}}}}",
+        files.0.display()
+    ));
+    member.expect("d a=v*0", "tokens 1000");
+    member.expect("d a=v*1001", "tokens 1000 OVER");
+    member.expect("d a=v*0", "tokens 1000");
+}
+
+#[test]
+fn a_check_of_a_used_budget_starts_no_ban() {
+    let member = in_process(&native("rate: 1000r/d, ban: 30d"));
+    member.expect("d a=v*1000", "tokens 0");
+    let denial = member.expect("d a=v*0", "tokens 0 OVER");
+    assert!(reset(&denial) <= 86_400);
+    assert_eq!(reset(&member.hit("d a=v")), 30 * 86_400);
 }
 
 #[test]
@@ -124,8 +165,8 @@ fn only_the_rule_with_overdraft_records_a_denied_request() {
 }
 
 #[test]
-fn a_rule_without_overdraft_warns_once_it_sees_the_pattern() {
-    let member = Member::start(&native("rate: 100r/d"));
+fn a_rule_that_cannot_become_a_budget_warns_once_it_sees_the_pattern() {
+    let member = Member::start(&native("rate: 100r/d, queue: 1"));
     member.hit("d a=v*300");
     member.hit("d a=v*0");
     assert!(!member.log().contains("overdraft"));
@@ -149,7 +190,7 @@ fn explain_and_diff_show_overdraft_and_record_nothing() {
     let old = member.scratch.file("old.yaml", &native("rate: 100r/d"));
     let new = member.scratch.0.join("gabiond.yaml");
     let diff = String::from_utf8(run(&["check", text(&new), "--diff", text(&old)]).stdout).unwrap();
-    diff.assert_contains("overdraft false -> true; its counts are kept");
+    diff.assert_contains("overdraft auto -> true; its counts are kept");
 }
 
 #[test]

@@ -9,12 +9,13 @@ use crate::common::*;
 const RULES: &str = "json_bind: 127.0.0.1:0
 exact_timeout_max: 2m
 limits:
-- {name: one, domain: d, concurrency: 1, descriptors: [{key: one}]}
+- {name: one, domain: d, concurrency: 1, pace: fast, descriptors: [{key: one}]}
 - {name: two, domain: d, concurrency: 2, pace: exact, descriptors: [{key: two}]}
-- {name: few, domain: d, concurrency: 1, descriptors: [{key: both}]}
-- {name: late, domain: d, rate: 100r/mo, reserve: true, descriptors: [{key: both}]}
-- {name: brief, domain: d, concurrency: 1, expiry: 200ms, descriptors: [{key: brief}]}
-- {name: guess, domain: d, rate: 100r/mo, reserve: true, expiry: 200ms, descriptors: [{key: guess}]}
+- {name: few, domain: d, concurrency: 1, pace: fast, descriptors: [{key: both}]}
+- {name: late, domain: d, rate: 100r/mo, reserve: true, pace: fast, descriptors: [{key: both}]}
+- {name: brief, domain: d, concurrency: 1, expiry: 200ms, pace: fast, descriptors: [{key: brief}]}
+- {name: guess, domain: d, rate: 100r/mo, reserve: true, expiry: 200ms, pace: fast,
+   descriptors: [{key: guess}]}
 - {name: tokens, domain: d, rate: 10000r/mo, reserve: true, pace: exact,
    descriptors: [{key: tokens}]}
 ";
@@ -260,7 +261,7 @@ fn a_release_finds_its_lease_after_all_members_have_stopped() {
 fn a_lease_that_nobody_can_take_over_is_charged_its_estimate() {
     let mut holder = Member::start_gossiping(&format!("storage: {{state_file: off}}\n{RULES}"));
     let peer = Member::start_gossiping(
-        "limits: [{name: late, domain: d, rate: 100r/mo, descriptors: [{key: both}]}]",
+        "limits: [{name: late, domain: d, rate: 100r/mo, pace: fast, descriptors: [{key: both}]}]",
     );
     introduce(&[&holder, &peer]);
     slot(&holder.hit("d both=a*60")).unwrap();

@@ -22,8 +22,7 @@ use crate::memory::zone::Zone;
 
 impl<R: RequestContext> recorder::Request for Evaluator<'_, R> {
     fn read_key<T>(&self, check: &Check, read: impl FnOnce(&[Entry<'_>]) -> T) -> Option<T> {
-        let table = &self.catalog.table;
-        self.with_key(check.rule, |key| table.with_counted(check.rule, key, read))
+        self.with_counted_key(check.rule, read)
     }
 
     fn key_name(&self, check: &Check, formatter: &Formatter) -> Option<Name> {
@@ -150,12 +149,22 @@ impl<R: RequestContext> Evaluator<'_, R> {
         }
     }
 
+    /// Calls `read` with the request's key under a rule, as it is counted.
+    fn with_counted_key<T>(
+        &self,
+        rule: RuleIdx,
+        read: impl FnOnce(&[Entry<'_>]) -> T,
+    ) -> Option<T> {
+        let table = &self.catalog.table;
+        self.with_key(rule, |key| table.with_counted(rule, key, read))
+    }
+
     /// The request's key under a rule as text, with what may be shown of it. A value that equals
     /// the peer's binary address is shown as that address.
     fn name_of_key(&self, rule: RuleIdx, formatter: &Formatter) -> Option<Name> {
         let peer = std::str::from_utf8(self.request.peer()).ok();
         let peer = peer.and_then(|text| text.parse().ok());
-        let text = self.with_key(rule, |key| {
+        let text = self.with_counted_key(rule, |key| {
             key_text::encode(self.catalog, rule.into(), key, peer, formatter)
         })?;
         Some(Name {

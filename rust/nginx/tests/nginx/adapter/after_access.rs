@@ -6,7 +6,7 @@ use crate::common::server::{Folder, Nginx, check_in};
 fn http(limits: &str) -> String {
     format!(
         "gabion_limit_zone zone=z:1m; gabion_limit_rule user $account rate=2r/h;
-         gabion_limit_rule ip $remote_addr rate=7r/h; gabion_limit_req_status 429;
+         gabion_limit_rule ip $remote_addr rate=6r/h; gabion_limit_req_status 429;
          gabion_limit_req_zone $account zone=users:1m rate=1r/m;
          gabion_limit_req_zone $remote_addr zone=ips:1m rate=1r/m;
          server {{ listen 127.0.0.1:PORT; root DIR/html;
@@ -29,6 +29,7 @@ fn addresses_are_limited_before_authentication_and_users_after_it() {
         &format!("{ZONES} gabion_headers on;"),
     ] {
         let nginx = Frozen::start("1", &http(limits)).nginx;
+        // The third request uses none of the address's hourly quota, but a token of its zone.
         let users = ["a", "a", "a", "b", "", "", "c", ""];
         let responses = users.map(|user| nginx.get_with("/redirect", &format!("User: {user}\r\n")));
         let statuses = responses.each_ref().map(|response| response.status);

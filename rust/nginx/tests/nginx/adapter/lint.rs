@@ -3,7 +3,7 @@
 
 mod misplaced;
 
-use crate::common::server::{Folder, check_in};
+use crate::common::server::{Folder, Nginx, check_in, site};
 
 const GOSSIP: &str = "gabion_gossip_bind 127.0.0.1:0;";
 
@@ -56,17 +56,30 @@ fn a_shared_key_that_means_nothing_on_another_instance_is_reported() {
         ("$hostname$connection", ""),
         ("$remote_addr", ""),
     ] {
-        for limit in [
-            format!("gabion_limit_req_zone {key} zone=z:1m rate=1r/s"),
-            format!("gabion_limit_zone zone=z:1m; gabion_limit_rule z k:{key} rate=1r/s"),
+        for (limit, exact) in [
+            (
+                format!("gabion_limit_req_zone {key} zone=z:1m rate=1r/s"),
+                "exact",
+            ),
+            (
+                format!("gabion_limit_zone zone=z:1m; gabion_limit_rule z k:{key} rate=1r/s"),
+                "pace=exact",
+            ),
         ] {
-            expect(&format!("{GOSSIP} {variables} {limit};"), part);
-            if key == "$twice" {
-                expect(&format!("{GOSSIP} {variables} {limit} local;"), "");
-                expect(&format!("{variables} {limit};"), "");
-            }
+            expect(&format!("{GOSSIP} {variables} {limit} {exact};"), part);
+            // Without a need for owners, such a limit is local.
+            expect(&format!("{GOSSIP} {variables} {limit};"), "");
         }
     }
+}
+
+#[test]
+fn a_key_that_means_nothing_on_another_instance_is_not_shared() {
+    let rules = "gabion_limit_rule pid $pid rate=500r/w; gabion_limit_rule all $host rate=500r/w;";
+    let locations = "location / { gabion_limit pid all; empty_gif; }";
+    let nginx = Nginx::start("1", &site(&format!("{GOSSIP} {rules}"), locations));
+    let is_local = ["pid", "all"].map(|name| nginx.rule(name)["local"] == true);
+    assert_eq!(is_local, [true, false]);
 }
 
 #[test]

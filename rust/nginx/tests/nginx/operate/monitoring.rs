@@ -20,10 +20,10 @@ fn pair() -> (Nginx, Gabiond) {
     let a = udp_port();
     let b = udp_port();
     let limits = "- {name: r, domain: edge, rate: 2r/w, descriptors: [{key: k}], if_flag: f, \
-                  metric_values: [k]}\nflags: {f: }\nobserve: {sample: 1}\n";
+                  metric_values: [k], pace: fast}\nflags: {f: }\nobserve: {sample: 1}\n";
     let http = format!(
         "gabion_limit_zone zone=z:1m; gabion_flag f;
-        gabion_limit_rule r k:$arg_k rate=5r/w domain=edge if_flag=f;
+        gabion_limit_rule r k:$arg_k rate=5r/w pace=fast domain=edge if_flag=f;
         gabion_gossip_bind 127.0.0.1:{a}; gabion_gossip_cluster test; gabion_peers 127.0.0.1:{b};
         server {{ listen 127.0.0.1:PORT; root DIR/html; location /state {{ gabion_status; }}
           location /metrics {{ gabion_status prometheus; }} location / {{ gabion_limit r; }} }}"

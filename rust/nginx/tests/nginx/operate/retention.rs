@@ -7,7 +7,8 @@ use crate::http::Connection;
 fn limit(name: &str) -> [String; 2] {
     let rule = |words| {
         [
-            format!("gabion_limit_rule {name} $arg_k {words};"),
+            // An owner would not follow the frozen clock.
+            format!("gabion_limit_rule {name} $arg_k pace=fast {words};"),
             format!("gabion_limit {name};"),
         ]
     };

@@ -23,7 +23,7 @@ fn config(backend: &Backend, more: &str) -> String {
         gabion_limit_conn_zone $arg_k zone=own:1m local;
         gabion_limit_conn_zone $arg_k zone=brief:1m;
         gabion_limit_conn_zone $arg_k zone=trial:1m;
-        gabion_limit_rule native $arg_k concurrency=1 queue=2 queue_timeout=1h;
+        gabion_limit_rule native $arg_k concurrency=1 pace=fast queue=2 queue_timeout=1h;
         gabion_limit_rule dry $arg_k concurrency=1 queue=1 mode=dry_run;
         gabion_limit_rule rate $arg_k rate=1r/d burst=2;"
     );
