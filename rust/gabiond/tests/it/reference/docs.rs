@@ -43,7 +43,7 @@ fn first_column<'p>(page: &'p str, heading: &str) -> Vec<&'p str> {
 
 #[test]
 fn the_status_page_has_real_fields_and_all_that_operators_need() {
-    let files = directory(&[("list", "a,b\n")]);
+    let files = directory(&[("list", "ann pro\n")]);
     let lookup = format!(
         "attributes: {{a: {{lookup: {{from: b, file: '{0}/list', copy_dir: '{0}'}}}}}}\n",
         files.0.display()
