@@ -48,16 +48,17 @@ mod tests {
     #[test]
     fn only_rules_that_just_count_are_deferrable() {
         for (key, options, count) in [
-            ("ip", "rate: 99r/h", 1),
-            ("ip", "rate: 99r/h, burst: 99", 1),
-            ("user", "rate: 99r/d", 0),
-            ("ip", "rate: 99r/h, pace: exact", 0),
-            ("ip", "rate: 99r/h, pace: strict, members: 2", 0),
-            ("ip", "rate: 99r/h, notify: [10%]", 0),
-            ("ip", "rate: 99r/h, queue: {size: 5, timeout: 9s}", 0),
+            ("ip", "rate: 500r/h", 1),
+            ("ip", "rate: 500r/h, burst: 500", 1),
+            ("ip", "rate: 99r/h", 0),
+            ("user", "rate: 500r/d", 0),
+            ("ip", "rate: 500r/h, pace: exact", 0),
+            ("ip", "rate: 500r/h, pace: strict, members: 2", 0),
+            ("ip", "rate: 500r/h, notify: [10%]", 0),
+            ("ip", "rate: 500r/h, queue: {size: 5, timeout: 9s}", 0),
             (
                 "ip",
-                "rate: 99r/h, tiers: {by: plan, rates: {pro: 999r/h}}",
+                "rate: 500r/h, tiers: {by: plan, rates: {pro: 999r/h}}",
                 0,
             ),
             ("ip", "concurrency: 99", 0),

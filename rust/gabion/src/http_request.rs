@@ -157,11 +157,8 @@ mod tests {
                 ["2001:db8::1", "[2001:db8::1]", "2001:db8::1"],
             ),
             (Field::Method, "get", ["get", "get", "GET"]),
-            (
-                Field::Path,
-                "//%61%2fb/..",
-                ["//%61%2fb/..", "//a%2Fb/..", "/a/"],
-            ),
+            // Rules normalize a path themselves, because they also need it as it was sent.
+            (Field::Path, "//%61%2fb/..", ["//%61%2fb/.."; 3]),
         ] {
             let all = [Router::Envoy, Router::Library, Router::Unknown];
             let values = all.map(|router| field.value(text.as_bytes(), router).into_owned());

@@ -164,11 +164,11 @@ mod tests {
             described(before, after),
             [
                 "rule a of domain d: rate 10r/h -> 20r/h; its counts are kept",
-                "rule b of domain d: window 1m -> 1h, bucket 1m -> 1h; its bans and exemptions \
-                 end, and its counts are reset",
+                "rule b of domain d: window 1m -> 1h, bucket 1m -> 1h, pace exact -> fast; its \
+                 bans and exemptions end, and its counts are reset",
                 "rule c of domain d: mode enforce -> dry_run; its counts are kept",
                 "rule a of domain other: added: a domain=other [k=*] rate=7r/s window=1s \
-                 (limit 7) mode=enforce",
+                 (limit 7) mode=enforce pace=fast",
                 "rule d of domain d: removed",
             ]
         );

@@ -22,7 +22,7 @@ const POLICY: &str = "limits:
    tiers: {by: plan, rates: {gold: 3}}, except_if: [{plan: staff}]}
 - {name: tokens, domain: d, descriptors: [{key: tokens}], rate: 10000r/d, reserve: true,
    pace: exact}
-- {name: bytes, domain: d, descriptors: [{key: bytes}], rate: 5TB/d}";
+- {name: bytes, domain: d, descriptors: [{key: bytes}], rate: 5TB/d, overdraft: false}";
 
 fn alone() -> Limiter {
     avoid_midnight(120);

@@ -253,8 +253,8 @@ mod tests {
         assert_eq!(
             masked_rule(&policy.rules[0]),
             "LoginAttemptsPerUser domain=d [token=*, id=***] rate=1r/s window=1s (limit 1) \
-             mode=enforce match=request only_if(pwd=***) except_if(client=ann|*** or path=/a/***) \
-             tiers(client: ann=2r/s ***=3r/s)"
+             mode=enforce pace=fast match=request only_if(pwd=***) \
+             except_if(client=ann|*** or path=/a/***) tiers(client: ann=2r/s ***=3r/s)"
         );
     }
 }

@@ -15,8 +15,10 @@ const LIMITS: &str = "
 limits:
   - {name: api, domain: edge, descriptors: [{key: route, value: api}], rate: 12r/d}
   - {name: user, domain: edge, descriptors: [{key: route, value: api}, {key: user}], rate: 5r/d}
-  - {name: upload, domain: edge, descriptors: [{key: route, value: upload}], rate: 22r/d}
-  - {name: batch, domain: edge, descriptors: [{key: route, value: batch}], rate: 22r/d}
+  - {name: upload, domain: edge, descriptors: [{key: route, value: upload}], rate: 22r/d,
+     overdraft: false}
+  - {name: batch, domain: edge, descriptors: [{key: route, value: batch}], rate: 22r/d,
+     overdraft: false}
 ";
 const WIDE: &str = "
 limits:

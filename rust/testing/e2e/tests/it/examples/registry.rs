@@ -349,6 +349,9 @@ fn no_way_of_writing_a_path_goes_around_the_limit() {
         "GET /v2/a%3Fb",
         "GET /v2/;admin",
         "GET http://registry.example/v2/x",
+        "GET /v2?x",
+        "GET /v2",
+        "GET /V2/x",
     ] {
         assert_eq!(
             denied_by(&doors, line, &client),
@@ -357,15 +360,7 @@ fn no_way_of_writing_a_path_goes_around_the_limit() {
         );
     }
     // ... and these are not under /v2 at all.
-    for line in [
-        "GET /v2?x",
-        "GET /v2",
-        "GET /V2/x",
-        "GET /x/v2/",
-        "GET /v2/../x",
-        "GET /x?/v2/",
-        "GET /v2x",
-    ] {
+    for line in ["GET /x/v2/", "GET /v2/../x", "GET /x?/v2/", "GET /v2x"] {
         assert_eq!(denied_by(&doors, line, &client), "passed", "{line}");
     }
     // The same, the other way round.
