@@ -189,9 +189,8 @@ pub(super) fn gather(
         };
         series.add_totals(&limit);
         series.live += limit.live_keys(now, rows_max);
-        if let Some(exact) = Exactness::of(rules, exact, limit.index)
-            && !exact.is_shared_with_local_peer()
-        {
+        let exactness = Exactness::of(rules, exact, limit.index);
+        if let Some(exact) = exactness.filter(|exact| !exact.is_shared_with_local_peer()) {
             series.is_exact = Some(series.is_exact != Some(false) && exact.reason().is_none());
         }
         if let Some(held) = slots.and_then(|slots| slots.of_rule(rules, index)) {

@@ -113,7 +113,8 @@ async fn a_client_that_hangs_up_is_charged_as_status_499() {
     ] {
         let charge = format!("charge: {{after: response{statuses}}}");
         // Without an owner to wait for, the first poll reaches the service.
-        let limiter = limiter(&format!("rate: 1r/d, burst: 1, pace: fast, {charge}"));
+        let options = format!("rate: 1r/d, burst: 1, match: request, pace: fast, {charge}");
+        let limiter = limiter(&options);
         let app = Router::new()
             .route("/", get(""))
             .route("/slow", get(pending::<()>));
