@@ -18,7 +18,7 @@ fn a_list_that_gives_no_entries_fails_a_build_and_a_reload() {
     let files = Scratch::new();
     files.file("good", "203.0.113.7\n");
     files.file("empty", "");
-    let limiter = Limiter::builder(&blocking(&files, "good")).build().unwrap();
+    let limiter = Limiter::builder(blocking(&files, "good")).build().unwrap();
     for name in ["missing", "empty"] {
         let policy = blocking(&files, name);
         let built = Limiter::builder(&policy).build().map(drop);

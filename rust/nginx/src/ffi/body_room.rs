@@ -81,7 +81,7 @@ fn unread_bytes(r: Request<'_>) -> Option<u32> {
 fn enlarge(socket: c_int, bytes: c_int) {
     for mark in [bytes, 1] {
         let value = (&raw const mark).cast();
-        let size = size_of::<c_int>() as libc::socklen_t;
+        let size = c_int::BITS / 8;
         // SAFETY: `value` points to `size` bytes.
         unsafe { libc::setsockopt(socket, libc::SOL_SOCKET, libc::SO_RCVLOWAT, value, size) };
     }

@@ -9,7 +9,8 @@ use proptest::prelude::*;
 use crate::common::{HASHER_SECRET, key, names, rule, table};
 
 fn share_a_key(table: &RuleTable, name: &str, first: &str, second: &str) -> bool {
-    key(table, &[(name, first)]).unwrap() == key(table, &[(name, second)]).unwrap()
+    let key_of = |value| key(table, &[(name, value)]).expect("the rule applies");
+    key_of(first) == key_of(second)
 }
 
 #[test]
