@@ -77,7 +77,7 @@ class Contract:
 
     def test_a_port_that_the_proxy_adds_is_not_part_of_the_address(self):
         ipv4 = f"203.0.113.{self.number}"
-        ipv6 = f"2001:db8::{self.number}"
+        ipv6 = f"2001:db8:{self.number}::1"
         for address, with_port in [(ipv4, f"{ipv4}:5001"), (ipv6, f"[{ipv6}]:5001")]:
             self.assertEqual(self.statuses(9, "/address", x_forwarded_for=address), [200] * 9)
             self.assertEqual(self.statuses(2, "/address", x_forwarded_for=with_port), [429] * 2)
