@@ -21,6 +21,7 @@ import sys
 import tempfile
 import threading
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -273,6 +274,17 @@ def cluster_directory(cleanup: contextlib.ExitStack, cluster: str) -> Path:
     return root
 
 
+@contextlib.contextmanager
+def logs_on_failure(root: Path) -> Iterator[None]:
+    """Prints the end of each member's log if the block fails."""
+    try:
+        yield
+    except Exception:
+        for log in sorted(root.glob("*/log")):
+            print(f"--- {log.parent.name}\n{log.read_text()[-3000:]}", file=sys.stderr)
+        raise
+
+
 def main(old: Path, new: Path, cluster: str) -> None:
     with contextlib.ExitStack() as cleanup:
         root = cluster_directory(cleanup, cluster)
@@ -281,7 +293,7 @@ def main(old: Path, new: Path, cluster: str) -> None:
             for n in (1, 2)
             for kind in (Gabiond, Nginx)
         ]
-        try:
+        with logs_on_failure(root):
             for member in members:
                 member.start(old, [peer.gossip for peer in members])
             for member in members:
@@ -297,10 +309,6 @@ def main(old: Path, new: Path, cluster: str) -> None:
                 rollout.verify()
             for member, counters in idle.items():
                 wait_for_agreement(member, counters)
-        except Exception:
-            for log in sorted(root.glob("*/log")):
-                print(f"--- {log.parent.name}\n{log.read_text()[-3000:]}", file=sys.stderr)
-            raise
 
 
 if __name__ == "__main__":

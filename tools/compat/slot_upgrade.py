@@ -11,7 +11,13 @@ import time
 from pathlib import Path
 from typing import Any
 
-from rolling_upgrade import TIMEOUT_S, Gabiond, cluster_directory, fetch
+from rolling_upgrade import (
+    TIMEOUT_S,
+    Gabiond,
+    cluster_directory,
+    fetch,
+    logs_on_failure,
+)
 
 TOKENS = 10_000
 
@@ -70,16 +76,12 @@ def main(builds: list[Path], cluster: str) -> None:
         root = cluster_directory(cleanup, cluster)
         old, new = members = [Holder(root / f"gabiond{n}", cleanup) for n in (1, 2)]
         new.is_new = True
-        try:
+        with logs_on_failure(root):
             for member, build in zip(members, builds, strict=True):
                 member.start(build, [peer.gossip for peer in members])
                 member.wait_until_up()
             check(old, new)
             check(new, old)
-        except Exception:
-            for log in sorted(root.glob("*/log")):
-                print(f"--- {log.parent.name}\n{log.read_text()[-3000:]}", file=sys.stderr)
-            raise
 
 
 if __name__ == "__main__":

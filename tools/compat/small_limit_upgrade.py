@@ -11,7 +11,14 @@ import time
 from pathlib import Path
 from typing import Any
 
-from rolling_upgrade import TIMEOUT_S, Gabiond, cluster_directory, fetch, reserve_port
+from rolling_upgrade import (
+    TIMEOUT_S,
+    Gabiond,
+    cluster_directory,
+    fetch,
+    logs_on_failure,
+    reserve_port,
+)
 
 LIMIT = 4
 RULES: dict[str, dict[str, Any]] = {
@@ -91,7 +98,7 @@ def main(builds: list[Path], cluster: str) -> None:
         root = cluster_directory(cleanup, cluster)
         old, new = members = [Limiter(root / f"gabiond{n}", cleanup) for n in (1, 2)]
         new.is_new = True
-        try:
+        with logs_on_failure(root):
             for member, build in zip(members, builds, strict=True):
                 member.admin_port = reserve_port(cleanup)
                 member.start(build, [peer.gossip for peer in members])
@@ -101,10 +108,6 @@ def main(builds: list[Path], cluster: str) -> None:
                 check_counts([new, old], rule)
             check_no_fault(members)
             print(f"the {old} and the {new} share small limits, and report no fault", flush=True)
-        except Exception:
-            for log in sorted(root.glob("*/log")):
-                print(f"--- {log.parent.name}\n{log.read_text()[-3000:]}", file=sys.stderr)
-            raise
 
 
 if __name__ == "__main__":

@@ -112,6 +112,8 @@ fn admits_exactly(limit: usize, window_ms: u64, load: usize) {
         let port = site.nginx.port;
         for _ in 0..3 {
             site.next_window(window_ms);
+            // Gossip steers the clock's offset, which could move a window's start back.
+            site.advance(window_ms / 2);
             let total: usize = std::thread::scope(|scope| {
                 let clients = [(); 4].map(|()| scope.spawn(|| admitted(port, limit * load / 40)));
                 clients
