@@ -23,11 +23,11 @@ const OF_ENVOY: [Record; 3] = [
 ];
 
 const OF_NGINX: [Record; 5] = [
-    ("added by the site, no headers", 4_950.0, Some(605.0)),
-    ("added by the site", 6_250.0, Some(695.0)),
+    ("added by the site, no headers", 5_480.0, Some(605.0)),
+    ("added by the site", 6_860.0, Some(695.0)),
     (
         "added by the site, no headers, keys returned",
-        4_980.0,
+        5_480.0,
         None,
     ),
     // The state file needs a thread, and in a process with threads glibc's `malloc`, `recv` and
