@@ -187,7 +187,8 @@ impl Responder {
         };
         let families = self.answers.families;
         let multiple = self.multiple(request, found);
-        let text = multiple.map(|own| RuleText::named(&shown.text.name, own.period.length_ns()));
+        let period_ns = multiple.map(|multiple| multiple.period.length_ns());
+        let text = period_ns.map(|period_ns| RuleText::named(&shown.text.name, period_ns));
         let Ok(()) = full_headers(
             families,
             text.as_ref().unwrap_or(&shown.text),

@@ -158,7 +158,6 @@ impl Followers {
         }
         drop(settled);
         let _ = all_settled.recv_timeout(patience);
-        // This comes after the wait, since the trusted proxies can come from a followed lookup.
         Followers {
             wakers,
             staleness,

@@ -400,7 +400,7 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     }
 
     /// Removes this descriptor's checks of the rules without `match` that name fewer than its
-    /// `entries`. In a list of descriptors, such a rule is for the one that has only its keys.
+    /// `entries`. In a list of descriptors, such a rule is for the descriptor with only its keys.
     #[cold]
     pub fn keep_whole_matches(&mut self, entries: usize) {
         let table = self.scene.rules.table();

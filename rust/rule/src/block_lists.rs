@@ -14,7 +14,7 @@ use crate::network::Network;
 use crate::request::Values;
 use crate::table::{RuleIdx, RuleTable};
 
-/// Tells a policy's lists about the proxies that the adapter trusts, such as those of nginx's
+/// Tells a policy's lists about the proxies that the adapter trusts, for example through nginx's
 /// realip module. Only the first call for a list has an effect.
 pub fn trust(table: &RuleTable, proxies: &[Network]) {
     let entries = Vec::from_iter(proxies.iter().map(Network::to_string));

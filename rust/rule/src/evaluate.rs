@@ -174,7 +174,10 @@ impl RuleTable {
     /// It must then apply however a server reads the path. Otherwise it still counts the request,
     /// so a respelling neither escapes this rule nor the others. spec: pol-23
     pub fn lifts_others(&self, rule: RuleIdx, values: &(impl Values + ?Sized)) -> bool {
-        let Some(step) = self.step(rule).filter(|_| self.can_lift(rule)) else {
+        if !self.can_lift(rule) {
+            return false;
+        }
+        let Some(step) = self.step(rule) else {
             return false;
         };
         let surely_holds = |condition: &Condition| {

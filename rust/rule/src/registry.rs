@@ -273,7 +273,7 @@ fn attributes(trusted: Networks, block: &Block) -> Result<Attributes, RuleError>
             peer: "peer".to_owned(),
             forwarded: "forwarded".to_owned(),
             trusted_proxies: trusted,
-            // Each address is a client of its own.
+            // An IPv4 address is a client of its own, and so is an IPv6 subscriber's /64.
             ipv4_prefix: 32,
             ipv6_prefix: None,
         },

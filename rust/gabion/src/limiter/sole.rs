@@ -55,7 +55,7 @@ impl Inner {
                 // Names are short, so a loop is faster than a call of `memcmp`.
                 let sole = sole.filter(|(key, _)| key.len() == name.len() && key.iter().eq(name));
                 // Only selection knows whether the rule counts an empty value.
-                let sole = sole.filter(|_| !value.is_empty());
+                let sole = if value.is_empty() { None } else { sole };
                 let progress = sole.and_then(|&(_, sole)| {
                     self.run_sole(turn, sole, (name, value), sampled_at.is_some())
                 });

@@ -1,6 +1,5 @@
-//! Computes the attributes of one request, each on first use and without allocating. This
-//! code is on the request path, so rare cases
-//! are kept out of line.
+//! Computes the attributes of one request, each on first use and without allocating. This code is
+//! on the request path, so rare cases are kept out of line.
 
 use std::cell::{Cell, OnceCell};
 use std::hint::cold_path;

@@ -41,7 +41,8 @@ const ALWAYS_TEXT: [&str; 16] = [
     "ssl_client_verify",
     "uri",
 ];
-/// Those of them that are empty without a server's name or without TLS, which a condition may test.
+/// The variables of [`ALWAYS_TEXT`] that are empty without a server's name or without TLS. A
+/// condition may test for that.
 const SOMETIMES_EMPTY: [&str; 2] = ["host", "ssl_client_verify"];
 /// Other variables that often make a key. A name that ends in `_` is a prefix.
 const USUAL_KEYS: [&str; 13] = [
