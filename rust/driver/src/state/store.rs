@@ -12,7 +12,7 @@
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
 use std::io::{self, BufReader};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -205,6 +205,19 @@ pub(super) fn replace(path: &Path, fill: impl FnOnce(&File) -> io::Result<()>) -
     }
     sync_directory(path);
     Ok(())
+}
+
+/// Lets the user whose directory holds `path` read a file that root writes there.
+///
+/// A reload can change the user of nginx's workers from root. The master then gives the directory
+/// to the new user, while an old worker has yet to make its last save.
+pub(super) fn give_to_directory_owner(file: &File, path: &Path) {
+    if rustix::process::geteuid().is_root()
+        && let Ok(directory) = fs::metadata(directory(path))
+    {
+        // The file serves root all the same on a file system that has no owners.
+        let _ = fchown(file, Some(directory.uid()), None);
+    }
 }
 
 /// Records when a save failed, so that the next start knows that the file lacks hits.

@@ -440,7 +440,11 @@ impl Worker {
         self.header.written_at = moment.now.cluster;
         let written = marked.and_then(|()| {
             store::replace(&target.path, |file| {
-                transfer::write(file, &self.header, least_until_s, &mut self.node)
+                transfer::write(file, &self.header, least_until_s, &mut self.node)?;
+                if self.is_default {
+                    store::give_to_directory_owner(file, &path);
+                }
+                Ok(())
             })
         });
         if written

@@ -127,20 +127,30 @@ fn give_to(state_file: &Path, user: u32) -> io::Result<()> {
     if fs::metadata(directory)?.uid() == user {
         return Ok(());
     }
-    for path in [directory.to_owned()]
-        .into_iter()
-        .chain(companions(state_file, ""))
-    {
-        // A worker can create links here, and must not gain their targets.
-        let mut options = File::options();
-        options
-            .read(true)
-            .custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK);
-        let file = options.open(path)?;
-        let metadata = file.metadata()?;
-        if metadata.is_dir() || metadata.nlink() == 1 {
-            fchown(&file, Some(user), None)?;
+    // An old worker may be saving. It gives a later file to the directory's owner itself, and its
+    // temporary file must come before the state file, which that may replace at any moment.
+    change_owner(directory, user)?;
+    let mut files = companions(state_file, "");
+    files.sort();
+    for path in files.iter().rev() {
+        match change_owner(path, user) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            result => result?,
         }
+    }
+    Ok(())
+}
+
+fn change_owner(path: &Path, user: u32) -> io::Result<()> {
+    // A worker can create links here, and must not gain their targets.
+    let mut options = File::options();
+    options
+        .read(true)
+        .custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK);
+    let file = options.open(path)?;
+    let metadata = file.metadata()?;
+    if metadata.is_dir() || metadata.nlink() == 1 {
+        fchown(&file, Some(user), None)?;
     }
     Ok(())
 }
