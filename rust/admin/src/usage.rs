@@ -260,6 +260,7 @@ pub(crate) fn page(
         "limiter",
         "domain",
         "entry",
+        "literal",
         "lookup",
         "period",
         "offset",
@@ -289,6 +290,8 @@ pub(crate) fn page(
     let page = match (query.one("lookup")?, query.all("entry").next()) {
         (Some(name), None) => meters.of_lookup(name, &query, &mut body)?,
         (None, Some(_)) => meters.of_key(&query, &mut body)?,
+        // A rule can have one counter for all requests.
+        (None, None) if query.one("literal")?.is_some() => meters.of_key(&query, &mut body)?,
         _ => return Err(query.error("either a key or a lookup is needed")),
     };
     if !is_csv {

@@ -20,6 +20,7 @@ use crate::config::When;
 use crate::metadata::Metadata;
 use crate::overrides::Multiple;
 use crate::protocol::{Code, DescriptorStatus, HeaderValue, RateLimitRequest, RateLimitResponse};
+use crate::requests::Details;
 use crate::responder::Responder;
 
 /// A response, with what gabiond needs to know about its decision before sending it.
@@ -29,6 +30,8 @@ pub(crate) struct Answer {
     pub(crate) remaining: Option<u32>,
     /// How long a lease lasts if the request holds anything.
     pub(crate) lease_life_ns: Option<u64>,
+    /// What only the reply to an application has.
+    pub(crate) details: Option<Box<Details>>,
 }
 
 impl From<RateLimitResponse> for Answer {
@@ -37,6 +40,7 @@ impl From<RateLimitResponse> for Answer {
             response,
             remaining: None,
             lease_life_ns: None,
+            details: None,
         }
     }
 }
@@ -44,16 +48,17 @@ impl From<RateLimitResponse> for Answer {
 impl Answer {
     /// The response to a call whose rules with `delay` may have given an `earlier` answer. Each
     /// status, and the headers of an admission, describe the rule with fewer hits left.
-    pub(crate) fn after(self, earlier: Option<Answer>) -> RateLimitResponse {
-        let mut response = self.response;
+    pub(crate) fn after(mut self, earlier: Option<Answer>) -> Answer {
         let Some(Answer {
             response: first,
             remaining: Some(first_remaining),
+            details: first_details,
             ..
         }) = earlier
         else {
-            return response;
+            return self;
         };
+        let response = &mut self.response;
         for (status, first) in response.statuses.iter_mut().zip(first.statuses) {
             let is_tighter =
                 status.current_limit.is_none() || first.limit_remaining < status.limit_remaining;
@@ -64,7 +69,8 @@ impl Answer {
         let is_tighter = self
             .remaining
             .is_none_or(|remaining| first_remaining < remaining);
-        if response.overall_code() == Code::Ok && is_tighter {
+        let shows_first = response.overall_code() == Code::Ok && is_tighter;
+        if shows_first {
             response.response_headers_to_add = first.response_headers_to_add;
             if let Some(first) = first.dynamic_metadata {
                 let fields = &mut response.dynamic_metadata.get_or_insert_default().fields;
@@ -74,7 +80,10 @@ impl Answer {
                 }
             }
         }
-        response
+        if let (Some(details), Some(first)) = (&mut self.details, first_details) {
+            details.add_earlier(*first, shows_first);
+        }
+        self
     }
 }
 
@@ -92,11 +101,26 @@ impl Responder {
             let run = std::iter::from_fn(|| rest.next_if(|found| found.check.descriptor == index));
             statuses.push(self.status(request, run.reduce(Finding::tighter)));
         }
+        RateLimitResponse {
+            statuses,
+            dynamic_metadata: self.metadata(request, summary),
+            ..self.for_client(request, summary, self.answers.headers)
+        }
+    }
+
+    /// The parts of a response that its caller passes on: the verdict, the headers and the body.
+    /// `with_headers` asks for rate-limit headers always, never or only on a denial.
+    #[inline(always)]
+    pub(crate) fn for_client(
+        &self,
+        request: &RateLimitRequest,
+        summary: &Summary<'_>,
+        with_headers: When,
+    ) -> RateLimitResponse {
         let denied = summary.denied;
-        // `enforced` is the tightest finding of the enforced rules. `holds` applies the setting
-        // `response_headers`, which asks for headers always, never or only on a denial.
+        // `enforced` is the tightest finding of the enforced rules.
         let mut headers = match summary.enforced {
-            Some(found) if self.answers.headers.holds(denied) => self.headers(request, found),
+            Some(found) if with_headers.holds(denied) => self.headers(request, found),
             _ => Vec::new(),
         };
         // Only the rule that denied the request supplies a custom body and headers.
@@ -119,10 +143,8 @@ impl Responder {
         let code = if denied { Code::OverLimit } else { Code::Ok };
         RateLimitResponse {
             overall_code: code.into(),
-            statuses,
             response_headers_to_add: headers,
             raw_body,
-            dynamic_metadata: self.metadata(request, summary),
             ..RateLimitResponse::default()
         }
     }
@@ -330,7 +352,7 @@ impl Responder {
     }
 
     /// The name of the finding's rule, or of its limit override.
-    fn name_of(&self, found: &Finding<'_>) -> &str {
+    pub(crate) fn name_of(&self, found: &Finding<'_>) -> &str {
         let shown = self.shown.get(usize::from(found.charge.rule));
         shown.map_or("", |shown| shown.text.name.as_str())
     }

@@ -4,8 +4,11 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use axum::http::{HeaderMap, HeaderName};
 use axum::serve::Listener as _;
+use gabion::exact::with_margin;
 use gabion_support::throttle::Throttle;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -13,6 +16,10 @@ use tokio::task::{JoinHandle, JoinSet};
 use crate::member::Member;
 use crate::net::{Gate, Visitor};
 use gabion_pipeline::stats::Cause;
+
+static TIMEOUT: HeaderName = HeaderName::from_static("gabion-timeout-ms");
+/// A proxy may pass on a client's own header, which must leave time to ask the owner of a key.
+const TIMEOUT_MIN_MS: u64 = 100;
 
 /// Gives each connection to `serve` until `stop` is set, then closes the port and waits for them.
 pub(crate) fn accept<F: Future<Output = ()> + Send + 'static>(
@@ -40,6 +47,18 @@ pub(crate) fn accept<F: Future<Output = ()> + Send + 'static>(
 /// Completes when `stop` is set, or its sender is gone.
 pub(crate) async fn stopped(mut stop: watch::Receiver<bool>) {
     let _ = stop.wait_for(|stop| *stop).await;
+}
+
+/// When a caller with this timeout needs its verdict, so that it does not admit a request which
+/// only waits in a queue.
+pub(crate) fn deadline_after(timeout_ms: u64) -> Option<Instant> {
+    Instant::now().checked_add(with_margin(Duration::from_millis(timeout_ms)))
+}
+
+/// The deadline that a call states in the header `Gabion-Timeout-Ms`.
+pub(crate) fn deadline(headers: &HeaderMap) -> Option<Instant> {
+    let timeout_ms: u64 = headers.get(&TIMEOUT)?.to_str().ok()?.parse().ok()?;
+    deadline_after(timeout_ms.max(TIMEOUT_MIN_MS))
 }
 
 /// Counts and logs the calls of one port that get no verdict.

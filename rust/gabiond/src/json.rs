@@ -1,41 +1,44 @@
-//! The HTTP interface for programs without gRPC: `POST /json` and `GET /healthcheck`.
+//! The HTTP interface for programs without gRPC: `POST /json`, the [calls of
+//! applications](crate::requests), and `GET /healthcheck`.
 //!
-//! Messages use protobuf's JSON mapping, and the same service decides them as gRPC calls. The
-//! status codes are those of envoyproxy/ratelimit: 200, 429 when over a limit, and 400 for an
-//! invalid request.
+//! The messages of `/json` use protobuf's JSON mapping, and the same service decides them as gRPC
+//! calls. The status codes are those of envoyproxy/ratelimit: 200, 429 when over a limit, and 400
+//! for an invalid request.
 
 mod connection;
 mod delivery;
+mod lines;
 mod request;
+mod response;
+pub(crate) mod value;
 
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use axum::body::Bytes;
-use axum::extract::{DefaultBodyLimit, FromRequest as _, Request, State as Shared};
+use axum::body::{Body, Bytes};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
-use axum::{Extension, Router};
-use prost::Message as _;
-use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
+use gabion::in_flight::LeaseId;
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use hyper::body::Incoming;
 
 use crate::explain::fits_rule;
-use crate::http_port::Refusals;
+use crate::http_port::{self, Refusals};
 use crate::leases::lease_of;
 use crate::member::Member;
 use crate::net::OpenCalls;
-use crate::protocol::{Code, RateLimitRequest, RateLimitResponse, envoy_descriptors};
-use crate::responder::Limiter;
+use crate::protocol::{Code, RateLimitResponse};
+use crate::requests::{Requests, Route};
 use crate::service::Service;
+use crate::traces;
 pub(crate) use connection::serve;
 use gabion_admin::instance::State;
 use gabion_pipeline::stats::Cause;
 
-const RESPONSE: &str = "envoy.service.ratelimit.v3.RateLimitResponse";
+const TOO_LARGE: &str = "its body is too large; raise server.max_request_bytes";
 
 /// The connection of a call.
-#[derive(Clone)]
 struct Caller {
     /// `None` on a Unix socket.
     address: Option<SocketAddr>,
@@ -45,61 +48,142 @@ struct Caller {
     unsent: delivery::Unsent,
 }
 
-/// Absent if another server runs the [`router`].
-type Peer = Option<Extension<Caller>>;
-
 /// What all connections share.
 struct Endpoint {
     member: Arc<Member>,
     service: Service,
+    requests: Requests,
     refusals: Refusals,
+    body_bytes_max: usize,
 }
 
 impl Endpoint {
-    fn new(member: Arc<Member>) -> Arc<Self> {
-        let refusals = Refusals::new(Arc::clone(&member), "json_refused", "JSON");
-        let service = member.service().for_caller(gabion::remote::Caller::Program);
-        Arc::new(Self {
+    fn new(member: Arc<Member>, body_bytes_max: usize) -> Self {
+        Self {
+            service: member.service().for_caller(gabion::remote::Caller::Program),
+            requests: Requests::new(Arc::clone(&member)),
+            refusals: Refusals::new(Arc::clone(&member), "json_refused", "JSON"),
             member,
-            service,
-            refusals,
-        })
+            body_bytes_max,
+        }
     }
 
-    fn report(&self, cause: Cause, peer: Peer, why: &str) {
-        let address = peer.and_then(|peer| peer.address);
-        self.refusals.report(cause, address, why);
+    async fn answer(&self, caller: &Caller, head: &Parts, body: Incoming) -> Response {
+        let path = head.uri.path();
+        let route = Route::of(path);
+        let is_call = path == "/json" || route.is_some();
+        // `NoDescriptors` covers every call without a valid request.
+        let refuse = |status: StatusCode, why| {
+            let refusals = &self.refusals;
+            refusals.report(Cause::NoDescriptors, caller.address, why);
+            status.into_response()
+        };
+        match head.method {
+            Method::GET | Method::HEAD if path == "/healthcheck" => return health_of(&self.member),
+            _ if path == "/healthcheck" => return StatusCode::METHOD_NOT_ALLOWED.into_response(),
+            Method::POST if is_call => {}
+            Method::POST => {
+                return refuse(StatusCode::NOT_FOUND, "its path is not /json or /check");
+            }
+            _ if is_call => {
+                return refuse(StatusCode::METHOD_NOT_ALLOWED, "its method is not POST");
+            }
+            // These are probes of load balancers, and no calls.
+            _ => return StatusCode::NOT_FOUND.into_response(),
+        }
+        let name = route.map_or("POST /json", Route::span_name);
+        let span = self.service.trace(name, &head.headers);
+        let body = match Limited::new(body, self.body_bytes_max).collect().await {
+            Ok(body) => body.to_bytes(),
+            Err(error) if error.is::<LengthLimitError>() => {
+                self.refuse(caller, span, Cause::TooLarge, TOO_LARGE);
+                return (StatusCode::PAYLOAD_TOO_LARGE, TOO_LARGE).into_response();
+            }
+            Err(_) => {
+                let why = "its body is incomplete";
+                self.refuse(caller, span, Cause::NoDescriptors, why);
+                return bad_request(why);
+            }
+        };
+        // The connection must not be closed as idle while the call waits.
+        let _open = caller.calls.open();
+        let Some(route) = route else {
+            return self.decide(caller, &head.headers, &body, span).await;
+        };
+        let reply = self.requests.answer(route, &body, head, span).await;
+        if let Some(why) = reply.refusal {
+            self.refuse(caller, None, Cause::NoDescriptors, why);
+        }
+        self.json_response(caller, reply.status, reply.body, reply.lease)
     }
-}
 
-fn routes(endpoint: Arc<Endpoint>, body_bytes: usize) -> Router {
-    Router::new()
-        .route("/json", post(decide).fallback(wrong_method))
-        .route("/healthcheck", get(health))
-        .fallback(wrong_path)
-        .layer(DefaultBodyLimit::max(body_bytes))
-        .with_state(endpoint)
-}
-
-async fn wrong_method(Shared(endpoint): Shared<Arc<Endpoint>>, peer: Peer) -> StatusCode {
-    endpoint.report(Cause::NoDescriptors, peer, "its method is not POST");
-    StatusCode::METHOD_NOT_ALLOWED
-}
-
-/// Only a POST is reported. Other methods are probes of load balancers, and no calls.
-async fn wrong_path(
-    Shared(endpoint): Shared<Arc<Endpoint>>,
-    method: Method,
-    peer: Peer,
-) -> StatusCode {
-    if method == Method::POST {
-        endpoint.report(Cause::NoDescriptors, peer, "its path is not /json");
+    /// Reports a call that gets no verdict. Only the caller's response may quote the call.
+    #[cold]
+    fn refuse(&self, caller: &Caller, span: Option<traces::Call>, cause: Cause, why: &'static str) {
+        if let Some(span) = span {
+            span.refuse(why);
+        }
+        self.refusals.report(cause, caller.address, why);
     }
-    StatusCode::NOT_FOUND
-}
 
-async fn health(Shared(endpoint): Shared<Arc<Endpoint>>) -> Response {
-    health_of(&endpoint.member)
+    /// Answers `POST /json`.
+    async fn decide(
+        &self,
+        caller: &Caller,
+        headers: &HeaderMap,
+        body: &Bytes,
+        span: Option<traces::Call>,
+    ) -> Response {
+        // The reader asks the rules whether an entry whose value is null may be left out.
+        let request = request::read(body, |domain, descriptor| {
+            fits_rule(self.member.limiter(), domain, descriptor)
+        });
+        let request = match request {
+            Ok(request) => request,
+            Err(error) => {
+                self.refuse(caller, span, Cause::NoDescriptors, why_unreadable(&error));
+                return bad_request(&error.to_string());
+            }
+        };
+        let deadline = http_port::deadline(headers);
+        let answer = match self.service.decide_async(request, deadline, span).await {
+            Ok(answer) => answer,
+            Err(why) => return bad_request(why), // the service has reported it
+        };
+        let status = match answer.overall_code() {
+            Code::OverLimit => StatusCode::TOO_MANY_REQUESTS,
+            Code::Ok => StatusCode::OK,
+            Code::Unknown => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        let text = response::write(&answer);
+        let mut response = self.json_response(caller, status, text, lease_of(&answer));
+        // A rule's `content-` headers describe its `raw_body`, not this JSON.
+        let own = headers_of(&answer).filter(|(name, _)| !name.as_str().starts_with("content-"));
+        response.headers_mut().extend(own);
+        response
+    }
+
+    /// An answer that hands out a slot is followed until it is written, so that the slot can be
+    /// taken back if the caller has left.
+    fn json_response(
+        &self,
+        caller: &Caller,
+        status: StatusCode,
+        text: Vec<u8>,
+        lease: Option<LeaseId>,
+    ) -> Response {
+        let mut body = Body::from(text);
+        if let Some(id) = lease {
+            body = caller.unsent.track(id, body, &self.service);
+        }
+        let mut response = Response::new(body);
+        *response.status_mut() = status;
+        let form = HeaderValue::from_static("application/json");
+        let headers = response.headers_mut();
+        headers.reserve(8);
+        headers.insert(header::CONTENT_TYPE, form);
+        response
+    }
 }
 
 /// 200 if the member is ready, and otherwise 500.
@@ -110,89 +194,17 @@ pub(crate) fn health_of(member: &Member) -> Response {
     }
 }
 
-/// A call whose body holds no request.
-struct Unreadable {
-    /// Its label in the metrics. `NoDescriptors` covers every call without a valid request.
-    cause: Cause,
-    /// For the operator. Only the caller's `response` may quote the body.
-    why: &'static str,
-    response: Response,
-}
-
-async fn read(call: Request, limiter: &Limiter) -> Result<RateLimitRequest, Unreadable> {
-    let body = Bytes::from_request(call, &()).await.map_err(|unread| {
-        let (cause, why) = if unread.status() == StatusCode::PAYLOAD_TOO_LARGE {
-            let why = "its body is too large; raise server.max_request_bytes";
-            (Cause::TooLarge, why)
-        } else {
-            (Cause::NoDescriptors, "its body is incomplete")
-        };
-        Unreadable {
-            cause,
-            why,
-            response: unread.into_response(),
-        }
-    })?;
-    // The reader asks the rules whether an entry whose value is null may be left out.
-    let request = request::read(&body, |domain, descriptor| {
-        fits_rule(limiter, domain, descriptor)
-    });
-    request.map_err(|error| Unreadable {
-        cause: Cause::NoDescriptors,
-        why: if error.is_data() {
-            "its body has an unknown field or a value of the wrong type; the response names it"
-        } else {
-            "its body is not JSON"
-        },
-        response: bad_request(&error.to_string()),
-    })
-}
-
-async fn decide(Shared(endpoint): Shared<Arc<Endpoint>>, peer: Peer, call: Request) -> Response {
-    let service = &endpoint.service;
-    let span = service.trace("POST /json", call.headers());
-    let request = match read(call, endpoint.member.limiter()).await {
-        Ok(request) => request,
-        Err(unreadable) => {
-            if let Some(span) = span {
-                span.refuse(unreadable.why);
-            }
-            endpoint.report(unreadable.cause, peer, unreadable.why);
-            return unreadable.response;
-        }
-    };
-    // The connection must not be closed as idle while the call waits.
-    let _open = peer.as_ref().map(|peer| peer.calls.open());
-    match service.decide_async(request, span).await {
-        // An answer that hands out a slot is followed until it is written, so that the slot can be
-        // taken back if the caller has left.
-        Ok(answer) => http_response(&answer).map(|body| match (&peer, lease_of(&answer)) {
-            (Some(peer), Some(id)) => peer.unsent.track(id, body, service),
-            _ => body,
-        }),
-        Err(why) => bad_request(why), // the service has reported it
+/// What the operator is told of a body that holds no call.
+pub(crate) fn why_unreadable(error: &serde_json::Error) -> &'static str {
+    if error.is_data() {
+        "its body has an unknown field or a value of the wrong type; the response names it"
+    } else {
+        "its body is not JSON"
     }
 }
 
 fn bad_request(why: &str) -> Response {
     (StatusCode::BAD_REQUEST, format!("Bad Request: {why}\n")).into_response()
-}
-
-fn http_response(answer: &RateLimitResponse) -> Response {
-    let status = match answer.overall_code() {
-        Code::OverLimit => StatusCode::TOO_MANY_REQUESTS,
-        Code::Ok => StatusCode::OK,
-        Code::Unknown => StatusCode::INTERNAL_SERVER_ERROR,
-    };
-    match json_of(answer) {
-        Some(text) => {
-            let form = [(header::CONTENT_TYPE, "application/json")];
-            // A rule's `content-` headers describe its `raw_body`, not this JSON.
-            let own = headers_of(answer).filter(|(name, _)| !name.as_str().starts_with("content-"));
-            (status, HeaderMap::from_iter(own), form, text).into_response()
-        }
-        None => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
-    }
 }
 
 /// The headers that a response asks the proxy to send.
@@ -201,24 +213,7 @@ pub(crate) fn headers_of(
 ) -> impl Iterator<Item = (HeaderName, HeaderValue)> + '_ {
     answer.response_headers_to_add.iter().filter_map(|header| {
         let name = HeaderName::from_bytes(&header.key).ok()?;
-        Some((name, HeaderValue::from_bytes(&header.value).ok()?))
+        let value = HeaderValue::from_maybe_shared(header.value.clone()).ok()?;
+        Some((name, value))
     })
-}
-
-/// The protocol's message descriptors, with text fields typed as strings.
-fn pool() -> Option<&'static DescriptorPool> {
-    static POOL: OnceLock<Option<DescriptorPool>> = OnceLock::new();
-    POOL.get_or_init(|| DescriptorPool::from_file_descriptor_set(envoy_descriptors()?).ok())
-        .as_ref()
-}
-
-fn message(name: &str) -> Option<MessageDescriptor> {
-    pool()?.get_message_by_name(name)
-}
-
-/// The response in protobuf's JSON mapping, which only a dynamic message can produce.
-fn json_of(answer: &RateLimitResponse) -> Option<String> {
-    let bytes = answer.encode_to_vec();
-    let answer = DynamicMessage::decode(message(RESPONSE)?, bytes.as_slice()).ok()?;
-    serde_json::to_string(&answer).ok()
 }

@@ -25,7 +25,7 @@ use crate::responder::Limiter;
 pub(crate) use report::attributes_of;
 
 /// The key of a descriptor that releases a slot.
-const RELEASE_KEY: &[u8] = b"gabion_slot";
+pub(crate) const RELEASE_KEY: &[u8] = b"gabion_slot";
 /// The field of the dynamic metadata with a slot's id.
 const SLOT_FIELD: &str = "slot";
 

@@ -11,6 +11,9 @@
 //! `translate` passes it to the limiter, `answer` builds the response from the limiter's findings,
 //! and `leases` keeps what an admitted request holds.
 //!
+//! `requests` has the calls of applications, which `json` serves too. `declared` keeps the limits
+//! that they state in code, and `application` runs a gabiond for the workers of one application.
+//!
 //! `reload` replaces the policy while calls continue. `reference` and `xds` imitate
 //! envoyproxy/ratelimit, so that gabiond can replace that service. `replay` is an offline tool,
 //! which runs access logs through rules.
@@ -18,10 +21,12 @@
 
 mod admin;
 mod answer;
+mod application;
 mod bound;
 pub mod cli;
 mod codec;
 pub mod config;
+mod declared;
 pub mod encode;
 mod environment;
 mod explain;
@@ -45,6 +50,7 @@ mod reference;
 mod reload;
 mod reload_queue;
 mod replay;
+mod requests;
 mod responder;
 pub mod server;
 mod service;

@@ -144,6 +144,11 @@ pub(crate) const VALUE_SERIES_MAX: usize = 100_000;
 /// Peers that get metric series of their own, in the order of their addresses.
 pub(crate) const PEER_SERIES_MAX: usize = 64;
 
+/// The most limits that applications may declare.
+pub(crate) const DECLARED_LIMITS_MAX: usize = 2_000;
+/// How long an application's first request waits for the stored counts and those of the peers.
+pub(crate) const READY_WAIT: Duration = Duration::from_secs(2);
+
 /// Largest configuration file.
 pub(crate) const CONFIG_BYTES: u64 = gabion_rule::limits::MAX_DOCUMENT_BYTES as u64;
 

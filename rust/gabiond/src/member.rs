@@ -27,6 +27,7 @@ use serde::Serialize;
 use thiserror::Error;
 
 use crate::config::{self, Bind, Config, Discovery, Gossip, Observe, startup_settings};
+use crate::declared::Declared;
 use crate::guard::Guard;
 use crate::memory::Memory;
 use crate::net::View;
@@ -87,6 +88,8 @@ pub struct Member {
     /// The section `observe` as it was at the start.
     observe: Observe,
     guard: Guard,
+    declared: Option<Arc<Declared>>,
+    has_private_socket: bool,
     /// The settings that only a restart changes.
     startup: StartupSettings,
     /// The driver's address and peer sources. Locked for the whole of a reload.
@@ -148,6 +151,8 @@ impl Member {
         let traces = config.traces.take();
         let is_traced = !config.never_traces;
         let guard = Guard::new(config.admin_token.take());
+        let declared = config.declared.take();
+        let has_private_socket = config.has_private_socket;
         let limiter = Limiter::start(
             configuration_of(config, setup, process),
             options,
@@ -163,6 +168,8 @@ impl Member {
             service: Service::new(limiter, traces, process),
             observe,
             guard,
+            declared,
+            has_private_socket,
             startup,
             peers: Mutex::new(peers),
             reloader: OnceLock::new(),
@@ -303,6 +310,16 @@ impl Member {
         &self.guard
     }
 
+    /// See [`Config::declared`].
+    pub(crate) fn declared(&self) -> Option<&Declared> {
+        self.declared.as_deref()
+    }
+
+    /// See [`Config::has_private_socket`].
+    pub(crate) fn has_private_socket(&self) -> bool {
+        self.has_private_socket
+    }
+
     /// The settings of the `observe` section.
     pub fn observe(&self) -> &Observe {
         &self.observe
@@ -357,6 +374,14 @@ impl Member {
         match self.runtime().state() {
             State::Ready if !is_configured || self.addresses.get().is_none() => State::Starting,
             state => state,
+        }
+    }
+
+    /// Waits while the member is starting, for at most `patience`.
+    pub(crate) async fn wait_until_ready(&self, patience: Duration) {
+        let deadline = tokio::time::Instant::now() + patience;
+        while self.state() == State::Starting && tokio::time::Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }
 

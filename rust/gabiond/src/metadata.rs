@@ -87,6 +87,13 @@ pub(crate) fn retry_after_ms(all: &Struct) -> Option<f64> {
     }
 }
 
+/// The time until a denied request can pass, rounded up. A cost above the limit never fits, however
+/// long the client waits, so it has none. A limit of 0, as for a banned key, is exempt from that.
+pub(crate) fn exact_wait_ms(shown: &Shown, limit: u64, hits: u64) -> Option<u64> {
+    let wait_ns = shown.denied_for_ns?;
+    (limit == 0 || hits <= limit).then(|| wait_ns.div_ceil(1_000_000).max(1))
+}
+
 /// Returns as much of `text` as fits in `budget` bytes, and subtracts that from `budget`. Text that
 /// was cut ends in `...`.
 fn echo(text: &[u8], budget: &mut usize) -> String {
@@ -181,11 +188,9 @@ impl Metadata {
         self.number("reset", shown.reset_s());
         if let Some(ns) = shown.denied_for_ns {
             self.number("retry_after", retry_after_seconds(ns));
-            // A cost above the limit never fits, however long the client waits, so it gets no exact
-            // wait. A limit of 0, as for a banned key, is exempt from that test.
-            if limit == 0 || hits <= limit {
-                self.number(RETRY_AFTER_MS, ns.div_ceil(1_000_000).max(1));
-            }
+        }
+        if let Some(wait_ms) = exact_wait_ms(shown, limit, hits) {
+            self.number(RETRY_AFTER_MS, wait_ms);
         }
         // A strict rule divides its limit among the members. The request was denied by this
         // member's share, although the cluster has not reached the limit.

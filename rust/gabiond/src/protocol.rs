@@ -4,7 +4,7 @@
 //! The protocol is Envoy's rate-limit service, version 3. A request has a domain and *descriptors*,
 //! each a list of key-value entries, and the response has a verdict for each descriptor.
 //! `FILE_DESCRIPTORS` and `envoy_descriptors` use the word in protobuf's other sense, for the
-//! schema that gRPC reflection and the JSON mapping need.
+//! schema that gRPC reflection needs.
 
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]
 mod generated {
@@ -34,7 +34,7 @@ pub(crate) const FILE_DESCRIPTORS: &[u8] = include_bytes!("../generated/protocol
 /// there.
 const REAL_BYTES: [&str; 2] = ["raw_value", "raw_body"];
 
-/// The protocol with the field types that Envoy declares, for reflection and JSON.
+/// The protocol with the field types that Envoy declares, for reflection.
 pub(crate) fn envoy_descriptors() -> Option<prost_types::FileDescriptorSet> {
     let mut files: prost_types::FileDescriptorSet =
         prost::Message::decode(FILE_DESCRIPTORS).ok()?;
@@ -42,6 +42,15 @@ pub(crate) fn envoy_descriptors() -> Option<prost_types::FileDescriptorSet> {
         file.message_type.iter_mut().for_each(restore_string_types);
     }
     Some(files)
+}
+
+/// A message of the service, by which tests get protobuf's own JSON mapping.
+#[cfg(test)]
+pub(crate) fn message_descriptor(name: &str) -> prost_reflect::MessageDescriptor {
+    let pool =
+        prost_reflect::DescriptorPool::from_file_descriptor_set(envoy_descriptors().unwrap());
+    let name = format!("envoy.service.ratelimit.v3.{name}");
+    pool.unwrap().get_message_by_name(&name).unwrap()
 }
 
 /// The vendored files declare strings as `bytes`, so that decoding does not copy them. The two are

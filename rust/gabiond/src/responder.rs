@@ -4,13 +4,15 @@ use std::sync::Arc;
 
 use gabion::remote::{self, Findings};
 use gabion_observe::sampling::text::Formatter;
+use gabion_pipeline::Summary;
 use gabion_rule::{OverrideUnit, RuleTable};
 
 use crate::answer::Answer;
 use crate::config::{Answers, ForwardAuth, Storage};
 use crate::leases::lease_life_ns;
-use crate::protocol::RateLimitRequest;
+use crate::protocol::{RateLimitRequest, RateLimitResponse};
 use crate::reference::{Active, Process, Reference};
+use crate::requests::ImpliedKeys;
 use crate::shown::Shown;
 
 /// The limiter that decides gabiond's calls.
@@ -27,6 +29,8 @@ pub struct Responder {
     /// What responses carry besides the verdict.
     pub(crate) answers: Answers,
     pub(crate) forward_auth: Option<Arc<ForwardAuth>>,
+    /// The keys of the rules that have no `match`, and so also apply to a request with more keys.
+    pub(crate) implied_keys: ImpliedKeys,
     /// The response fields of each rule, and then of each unit of limit overrides.
     pub(crate) shown: Box<[Shown]>,
     /// Whether any rule is in envoyproxy/ratelimit's `quota_mode`, which response metadata reports.
@@ -52,6 +56,7 @@ impl Responder {
         let units = OverrideUnit::ALL.into_iter().map(Shown::of_unit);
         Self {
             shown: rules.iter().map(Shown::new).chain(units).collect(),
+            implied_keys: ImpliedKeys::of(rules),
             any_quota: rules.iter().any(|rule| rule.quota),
             reference: Reference::new(&parts.rules, parts.process),
             rules: parts.rules,
@@ -92,12 +97,19 @@ impl Responder {
                 &mut response,
             );
         }
+        self.answer_with(response, summary)
+    }
+
+    /// Adds to a response what gabiond needs to know before it sends that.
+    #[inline]
+    pub(crate) fn answer_with(&self, response: RateLimitResponse, summary: &Summary<'_>) -> Answer {
         Answer {
             response,
             remaining: summary
                 .enforced
                 .map(|finding| finding.charge.verdict.reading.remaining),
             lease_life_ns: lease_life_ns(&self.rules, summary.checks()),
+            details: None,
         }
     }
 }

@@ -28,6 +28,7 @@ use tonic::transport::Server;
 use tonic_health::pb::health_server::{Health, HealthServer};
 
 use crate::admin;
+use crate::application::Application;
 use crate::config::{self, Bind, Config, Tls};
 use crate::forward_auth;
 use crate::grpc;
@@ -162,13 +163,14 @@ fn allow_open_files() {
 /// send envoyproxy/ratelimit's statistics. With `xds`, a management server pushes the rules.
 async fn serve(
     config: Config,
-    origin: Origin,
+    mut origin: Origin,
     ports_file: Option<&Path>,
 ) -> Result<(), ServeError> {
     let drain_timeout = config.drain_timeout;
     // Handlers come first, so that a signal during start-up also leads to a clean shutdown.
     let signals = Signals::new()?;
     let process = origin.process;
+    let application = origin.application.take();
     let xds = Subscription::from_env(process).map_err(ServeError::Environment)?;
     let server = config.server.clone();
     let mut envoy = envoy_gate(&config, process)?;
@@ -207,7 +209,7 @@ async fn serve(
     let admin = admin.map(|gate| serve_http(gate, admin::router(Arc::clone(&member))));
     tokio::spawn(systemd::keep_alive());
     tokio::select! {
-        name = signals.next(&reloads) => {
+        name = reason_to_stop(signals, &reloads, application.as_ref(), &member) => {
             tracing::info!(event = "draining", "{name}: draining for at most {drain_timeout:?}");
         }
         never = readiness.follow() => match never {},
@@ -225,6 +227,24 @@ async fn serve(
     }
     tracing::info!(event = "stopped", "gabiond has stopped");
     Ok(())
+}
+
+/// Waits for a signal or for the end of the application's last worker, and says which it was.
+async fn reason_to_stop(
+    signals: Signals,
+    reloads: &Reloads,
+    application: Option<&Application>,
+    member: &Member,
+) -> &'static str {
+    let Some(application) = application else {
+        return signals.next(reloads).await;
+    };
+    let reason = tokio::select! {
+        name = signals.next(reloads) => name,
+        () = application.serve_workers(member) => "no worker is left",
+    };
+    application.refuse_workers();
+    reason
 }
 
 /// Waits until a server's task exits, and says why. Without a task, it waits for ever.

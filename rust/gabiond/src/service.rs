@@ -3,7 +3,7 @@
 //!
 //! Most calls are answered at once. Only the others get a future, from the module `waiting`. The
 //! gRPC port enters through `Service::call`, and the two HTTP ports through
-//! `Service::decide_async`.
+//! `Service::decide_async` or `Service::answer_async`.
 
 mod abandonment;
 mod waiting;
@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use axum::http::HeaderMap;
+use futures_util::FutureExt as _;
 use gabion::in_flight::LeaseId;
 use gabion::remote::{Attempt, Caller, Outcome, Pending, Verdict};
 use gabion_pipeline::stats::Cause;
@@ -28,12 +29,13 @@ use crate::leases::{self, gives_back};
 use crate::limits::DESCRIPTORS_MAX;
 use crate::protocol::{Code, RateLimitRequest, RateLimitResponse, RateLimitService};
 use crate::reference::{self, Process};
+use crate::requests::Terms;
 use crate::responder::{Limiter, Responder};
 use crate::traces::{self, Traces};
 use crate::translate::bytes_of;
 use abandonment::Abandonment;
-use waiting::Unanswered;
 pub(crate) use waiting::Waiting;
+use waiting::{Deciding, Unanswered};
 
 /// What measures a call until it is answered: its trace span, and the timer for
 /// envoyproxy/ratelimit's response times. The timer records when it is dropped.
@@ -56,6 +58,8 @@ struct Shared {
 pub struct Service {
     shared: Arc<Shared>,
     caller: Caller,
+    /// Set for one call of an application, with what its protobuf request cannot say.
+    terms: Option<Arc<Terms>>,
 }
 
 /// The settings to change when a request is not counted.
@@ -106,13 +110,25 @@ impl Service {
         Self {
             shared: Arc::new(shared),
             caller: Caller::Envoy,
+            terms: None,
         }
     }
 
     /// A service with the same limiter, for the callers of another port.
     pub(crate) fn for_caller(&self, caller: Caller) -> Self {
-        let shared = Arc::clone(&self.shared);
-        Self { shared, caller }
+        Self {
+            caller,
+            ..self.clone()
+        }
+    }
+
+    /// A service with the same limiter, for one call of an application.
+    pub(crate) fn for_request(&self, terms: Terms) -> Self {
+        Self {
+            shared: Arc::clone(&self.shared),
+            caller: Caller::Application,
+            terms: Some(Arc::new(terms)),
+        }
     }
 
     #[inline]
@@ -145,10 +161,11 @@ impl Service {
         Some(self.traces()?.begin_named(name, headers))
     }
 
-    /// Decides the request of an HTTP call, and ends its span. Such a call has no deadline.
+    /// Decides the request of an HTTP call by its `deadline`, and ends its span.
     pub(crate) async fn decide_async(
         &self,
         request: RateLimitRequest,
+        deadline: Option<Instant>,
         span: Option<traces::Call>,
     ) -> Result<RateLimitResponse, &'static str> {
         if let Err(why) = self.validate(&request) {
@@ -160,28 +177,32 @@ impl Service {
         if gives_back(&request) {
             // Only gRPC calls are timed.
             let timing = Timing { span, timer: None };
-            Ok(self.take_back(request, None, timing).await)
+            Ok(self.take_back(request, deadline, timing).await.response)
         } else {
-            Ok(self.answer_async(request, None, span).await)
+            Ok(self.answer_async(request, deadline, span).await.response)
         }
     }
 
     /// Decides a valid request, and waits if it must.
-    async fn answer_async(
+    pub(crate) async fn answer_async(
         &self,
         mut request: RateLimitRequest,
         deadline: Option<Instant>,
         span: Option<traces::Call>,
-    ) -> RateLimitResponse {
+    ) -> Answer {
         let timing = Timing { span, timer: None };
         let waiting = match self.begin(&mut request, || deadline, timing) {
-            ControlFlow::Continue(response) => return response,
+            ControlFlow::Continue(answer) => return answer,
             ControlFlow::Break(waiting) => waiting,
         };
+        // An application that leaves has given up its request, and does not admit it.
+        if self.caller == Caller::Application {
+            return waiting.await;
+        }
         let abandonment = Abandonment::watch(self.limiter().policy().rules());
-        let response = waiting.await;
+        let answer = waiting.await;
         abandonment.disarm();
-        response
+        answer
     }
 
     /// Decides and traces one gRPC call. `Continue` has the result, if it is known at once. `Break`
@@ -202,11 +223,15 @@ impl Service {
             }
             return ControlFlow::Continue(Err(Status::invalid_argument(why)));
         }
-        if gives_back(request) {
-            return ControlFlow::Break(self.take_back(take(request), deadline(metadata), timing));
-        }
-        self.begin(request, || deadline(metadata), timing)
-            .map_continue(Ok)
+        let deciding = if gives_back(request) {
+            self.take_back(take(request), deadline(metadata), timing)
+        } else {
+            match self.begin(request, || deadline(metadata), timing) {
+                ControlFlow::Continue(answer) => return ControlFlow::Continue(Ok(answer.response)),
+                ControlFlow::Break(deciding) => deciding,
+            }
+        };
+        ControlFlow::Break(deciding.map(|answer| answer.response).boxed())
     }
 
     /// Makes the first attempt of a valid request. The result is as for [`Service::call`].
@@ -216,7 +241,7 @@ impl Service {
         request: &mut RateLimitRequest,
         deadline: impl FnOnce() -> Option<Instant>,
         timing: Timing,
-    ) -> ControlFlow<Waiting, RateLimitResponse> {
+    ) -> ControlFlow<Deciding, Answer> {
         let mut pending = Pending::default();
         match self.attempt(request, Some(&mut pending)) {
             Outcome::Decided(Verdict {
@@ -228,7 +253,7 @@ impl Service {
                 if let Some(span) = timing.span {
                     span.end(request, Ok(&answer.response));
                 }
-                ControlFlow::Continue(answer.response)
+                ControlFlow::Continue(answer)
             }
             outcome => {
                 let call = Unanswered {
@@ -285,11 +310,14 @@ impl Service {
             }
         };
         let formatter = &limiter.samples().formatter;
-        let mut outcome = responder.with_call(request, self.caller, fail_open, |call| {
-            attempt.decide(call, pending.as_deref_mut(), |findings| {
-                responder.answer(request, findings, formatter)
-            })
-        });
+        let mut outcome = match &self.terms {
+            Some(terms) => terms.decide(attempt, responder, request, pending.as_deref_mut()),
+            None => responder.with_call(request, self.caller, fail_open, |call| {
+                attempt.decide(call, pending.as_deref_mut(), |findings| {
+                    responder.answer(request, findings, formatter)
+                })
+            }),
+        };
         if let (Outcome::Decided(verdict), Some(pending)) = (&mut outcome, pending)
             && !verdict.is_partial
         {

@@ -65,6 +65,7 @@ impl Responder {
             caller,
             domain: &request.domain,
             descriptors: &descriptors,
+            scopes: &[],
             states_cost,
             promises_status: has_promise,
             reference: self.reference.as_ref().map(|reference| &reference.mode),

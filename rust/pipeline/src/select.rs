@@ -5,6 +5,7 @@
 //! only selection has the request's attributes.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::hint::cold_path;
 use std::net::IpAddr;
 
@@ -16,8 +17,8 @@ use gabion_rule::own_limits::{self, OwnLimit, is_deferred};
 use gabion_rule::price;
 use gabion_rule::program::{Environment, KeyStates, KnownFlags, Program};
 use gabion_rule::{
-    Applies, Aside, Dropped, Entries, FlagIdx, Key, KeyHasher, Meter, Mode, Rule, RuleIdx,
-    RuleTable, Scan, Share, Values,
+    Applies, Aside, Counted, Dropped, Entries, FlagIdx, Key, KeyHasher, Matching, Meter, Mode,
+    Rule, RuleIdx, RuleTable, Scan, Share, Values,
 };
 use gabion_table::Overdraft;
 use smallvec::SmallVec;
@@ -409,6 +410,77 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
             check.descriptor != self.cost.descriptor
                 || !table.rule(check.rule).is_some_and(is_partial)
         });
+    }
+
+    /// Selects what applies to a descriptor among `rules`, which are of `domain`. Another rule can
+    /// still displace them.
+    pub fn among(
+        &mut self,
+        rules: &[RuleIdx],
+        domain: &[u8],
+        descriptor: Descriptor<'_>,
+    ) -> Matched {
+        let table = self.scene.rules.table();
+        let selected_before = self.selected.checks.len();
+        let is_request_rule = |rule: &RuleIdx| {
+            let rule = table.rule(*rule);
+            rule.is_some_and(|rule| rule.matching == Matching::Request)
+        };
+        if table.any_aside() || !rules.iter().all(is_request_rule) {
+            let matched = self.descriptor(domain, descriptor);
+            self.keep_only(rules);
+            return matched;
+        }
+        // A domain can have a rule for each route, and none of the others needs to be evaluated.
+        descriptor.with_attributes_of(table, true, |values| {
+            for rule in rules {
+                self.rule_by_attributes(*rule, values);
+            }
+        });
+        Matched {
+            any: self.selected.checks.len() > selected_before,
+            ..Matched::default()
+        }
+    }
+
+    /// Removes this descriptor's checks of all rules but `rules`.
+    pub fn keep_only(&mut self, rules: &[RuleIdx]) {
+        let descriptor = self.cost.descriptor;
+        let checks = &mut self.selected.checks;
+        checks.retain(|check| check.descriptor != descriptor || rules.contains(&check.rule));
+    }
+
+    /// Makes descriptors that describe one request count once on each counter, at the highest of
+    /// their costs. The first `charged` descriptors have had their decision, so their checks are
+    /// removed, and a later check of the same counter pays only what it costs more.
+    pub fn count_once(&mut self, charged: usize) {
+        let checks = &mut self.selected.checks;
+        if checks.len() < 2 && charged == 0 {
+            return;
+        }
+        let mut highest_costs = BTreeMap::new();
+        let mut kept_positions = BTreeMap::new();
+        let mut kept = SmallVec::<[Check; 8]>::new();
+        for mut check in checks.drain(..) {
+            let counter = (check.rule, check.key);
+            if check.descriptor < charged {
+                let hits = highest_costs.entry(counter).or_insert(check.hits);
+                *hits = check.hits.max(*hits);
+                continue;
+            }
+            if let Some(paid) = highest_costs.get(&counter) {
+                if check.counted != Counted::Now || check.holds() || check.hits <= *paid {
+                    continue;
+                }
+                check.hits -= paid;
+            }
+            let position = *kept_positions.entry(counter).or_insert(kept.len());
+            match kept.get_mut(position) {
+                Some(first) => first.hits = first.hits.max(check.hits),
+                None => kept.push(check),
+            }
+        }
+        checks.extend(kept);
     }
 
     /// Keeps [`Batch::run`] from charging the request, because the adapter has more to do first.

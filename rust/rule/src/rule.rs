@@ -410,6 +410,13 @@ impl Rule {
         }
     }
 
+    /// Whether the rule gives its hits back if a later limiter rejects the request. A limit of less
+    /// than an hour does not, since it recovers soon and is there to count floods.
+    pub fn charges_only_served(&self) -> bool {
+        const HOUR_NS: u64 = 3_600 * 1_000_000_000;
+        self.mode == Mode::Enforce && self.memory_ns() >= HOUR_NS && !self.overdraft.is_stated()
+    }
+
     /// Whether the rule has `estimate` or `cost`.
     #[inline]
     pub fn has_price(&self) -> bool {

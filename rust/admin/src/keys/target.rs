@@ -49,6 +49,9 @@ pub(crate) struct Target<'a> {
     pub(crate) entries: Descriptor,
     /// Set if the key is one of a limit that callers send, and can be hashed from its entries.
     limit_override: Option<LimitOverride>,
+    /// Whether the entries are a request's attributes, which a client may have chosen. They then
+    /// name only the key that such a request counts under, and have no ids, masks or escapes.
+    pub(crate) is_literal: bool,
 }
 
 /// A limit that the caller sends with each request, in place of a configured rule.
@@ -114,8 +117,9 @@ impl<'a> Target<'a> {
         let domain = query.one("domain")?;
         let limiter = limiter.or(query.one("rule")?);
         let limiter = limiter.ok_or_else(|| query.error("which limiter?"))?;
+        let is_literal = query.one("literal")? == Some("true");
         let entries: Descriptor = match Vec::from_iter(query.all("entry"))[..] {
-            [only @ [_, ..]] => vec![entry_of(only)],
+            [only @ [_, ..]] if !is_literal => vec![entry_of(only)],
             ref all => {
                 let all: Option<_> = all.iter().copied().map(parse_entry).collect();
                 all.ok_or_else(|| query.error("an entry has no `=`"))?
@@ -148,6 +152,7 @@ impl<'a> Target<'a> {
             domain,
             entries,
             limit_override,
+            is_literal,
         })
     }
 
@@ -166,13 +171,14 @@ impl<'a> Target<'a> {
             domain: None,
             entries: vec![(Vec::new(), value.to_vec())],
             limit_override: None,
+            is_literal: false,
         }
     }
 
     /// Whether its key ends in an id.
     pub(crate) fn has_id(&self) -> bool {
         let (_, text) = self.entries_for(None);
-        id_in(&text).is_some()
+        !self.is_literal && id_in(&text).is_some()
     }
 
     /// Selects by limiter or, if there is none of that name, by the rule name that logs show.
@@ -208,6 +214,9 @@ impl<'a> Target<'a> {
         admin: &'i dyn Admin,
         listed: &Listed,
     ) -> Result<Vec<Counter<'i>>, Response> {
+        if self.is_literal {
+            return self.counters_as_written(admin, listed);
+        }
         let (_, text) = self.entries_for(None);
         let found = identify(admin, listed, &text);
         // This member has the text behind the mask, and that text works under every rule.
@@ -333,6 +342,20 @@ impl<'a> Target<'a> {
     ) -> Option<Counter<'i>> {
         let (table, at) = limit.state.table?;
         let (hasher, in_driver) = admin.locate(limit.index)?;
+        if self.is_literal {
+            let keys = self.keys(admin, &limit, &hasher, &self.entries)?;
+            return Some(Counter {
+                text: text_of(admin, &limit, &self.entries),
+                limit,
+                table: (table, at),
+                hasher,
+                in_driver,
+                key: keys.key,
+                other: keys.other,
+                entries: self.entries.clone(),
+                is_listed: false,
+            });
+        }
         let (entries, text) = self.entries_for(limit.rule);
         let entries = self.counted_spelling(admin, &limit, &hasher, entries);
         let literal = self.keys(admin, &limit, &hasher, &entries);

@@ -35,11 +35,11 @@ pub(crate) async fn reset(
 ) -> Result<Response, Response> {
     let query = Query::parse(
         request,
-        &["limiter", "rule", "domain", "entry", "requests"],
+        &["limiter", "rule", "domain", "entry", "literal", "requests"],
         RESET,
     )?;
     let target = Target::parse(&query, admin.overrides())?;
-    if target.entries.is_empty() {
+    if target.entries.is_empty() && !target.is_literal {
         Ok(Response::reply(
             reset_limiter(admin, controller, &target).await?,
         ))

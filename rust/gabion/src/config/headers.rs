@@ -57,6 +57,8 @@ const FAMILIES: Families = Families {
 pub struct ResponseHeaders {
     /// Which responses carry headers.
     pub when: When,
+    /// Whether the setting has said which responses, rather than left that to the default.
+    pub is_when_stated: bool,
     /// Which header families are sent.
     pub families: Families,
 }
@@ -65,6 +67,7 @@ impl Default for ResponseHeaders {
     fn default() -> Self {
         Self {
             when: When::default(),
+            is_when_stated: false,
             families: FAMILIES,
         }
     }
@@ -94,6 +97,7 @@ impl TryFrom<OneOrMany<String>> for ResponseHeaders {
         }
         Ok(Self {
             when: when.unwrap_or_default(),
+            is_when_stated: when.is_some(),
             families: families.unwrap_or(FAMILIES),
         })
     }

@@ -30,7 +30,7 @@ use super::run::OpenRequest;
 use crate::in_flight::Held;
 use crate::runtime::{self, Applied, Engine, Error, Options, Resources, Ruleset, Runtime, Setup};
 pub use attempt::{Attempt, Delay, Findings, Outcome, Verdict};
-pub use call::{Call, Caller, Descriptor, LimitOverride, Selection};
+pub use call::{Call, Caller, Descriptor, LimitOverride, Scope, Selection};
 use select::Selecting;
 
 /// What a [`Limiter`] starts or reloads with.

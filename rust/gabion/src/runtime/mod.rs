@@ -49,7 +49,7 @@ pub use engine::{Engine, Services};
 pub use policy::{Counters, Policy, Resources, Ruleset};
 pub use reload::{Applied, Counts};
 #[cfg(feature = "tower")]
-pub use serve::{generated_token, serve_checked};
+pub use serve::{generated_token, serve_checked, serve_trusted};
 pub use start::{Error, Options, Setup};
 pub use warnings::{Warnings, note_absent};
 

@@ -51,6 +51,11 @@ pub fn serve_checked<A: Adapter>(
     serve_to(adapter, request, reader)
 }
 
+/// Answers a request that the adapter has made itself, or whose sender it has checked.
+pub async fn serve_trusted<A: Adapter>(adapter: Arc<A>, request: Request) -> Response {
+    respond(adapter, request, Reader::Trusted).await
+}
+
 async fn serve_to<A: Adapter>(
     adapter: Arc<A>,
     request: Request,

@@ -31,6 +31,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::rule_list::{self, Listed};
 use super::tls::TlsOptions;
+use crate::application::Application;
 pub(super) use query::Query;
 pub(super) use token::console_link;
 use token::{Destination, Token};
@@ -90,6 +91,12 @@ impl FromStr for Url {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        // A name starts with a letter, so `app:9090` is still a host and a port.
+        if let Some(name) = text.strip_prefix("app:")
+            && !name.starts_with(|first: char| first.is_ascii_digit())
+        {
+            return Application::named(name)?.admin_address()?.parse();
+        }
         let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
         // A colon ends a socket's path, as in `unix:/run/nginx.sock:/gabion`.
         let (address, prefix) = match rest.strip_prefix("unix:") {
@@ -159,7 +166,8 @@ fn login(user_and_password: &str) -> Result<HeaderValue, String> {
 #[command(next_help_heading = "Connection options")]
 pub struct Member {
     /// The member's admin API: HOST:PORT, unix:PATH, or a URL, such as the URL of nginx's
-    /// gabion_admin location. A URL can have a percent-encoded USER:PASSWORD@ for a proxy.
+    /// gabion_admin location. A URL can have a percent-encoded USER:PASSWORD@ for a proxy. app:NAME
+    /// is the gabiond that the Python or Node package runs for the Limiter of that name.
     #[arg(
         long = "member",
         value_name = "ADDRESS",

@@ -14,6 +14,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::config::{Config, LogFormat, Purpose, Variables, WARNING};
 
+mod application;
 pub mod check;
 pub mod client;
 mod columns;
@@ -153,6 +154,9 @@ enum Command {
     /// The gossip key signs the messages between members, and the counter secret hashes the keys
     /// that rules count by. Give every member the same two files.
     Keygen(keygen::Keygen),
+    /// Run a gabiond for the workers of one application, as the Python and Node packages do.
+    #[command(hide = true, subcommand)]
+    App(application::Command),
     /// Print the licence notices of gabiond and its dependencies.
     #[command(alias = "licences")]
     Licenses,
@@ -198,8 +202,26 @@ fn load(
     how: &ReferenceArgs,
     purpose: Purpose,
 ) -> Result<Config, String> {
+    load_with(
+        Variables::of_process(),
+        file,
+        directory,
+        process,
+        how,
+        purpose,
+    )
+}
+
+/// As [`load`], with these variables.
+fn load_with(
+    mut variables: Variables,
+    file: Option<&Path>,
+    directory: Option<&Path>,
+    process: Option<&Process>,
+    how: &ReferenceArgs,
+    purpose: Purpose,
+) -> Result<Config, String> {
     // Options become `GABION_*` variables, so they override the file and are validated like it.
-    let mut variables = Variables::of_process();
     variables.purpose = purpose;
     if let Some(directory) = directory {
         variables.set("GABION_REFERENCE_DIRECTORY", &directory.to_string_lossy());
@@ -287,6 +309,7 @@ pub fn main() -> ExitCode {
             Err(error) => Err(error),
         },
         Some(Command::Keygen(keygen)) => keygen.run(),
+        Some(Command::App(command)) => command.run(),
         Some(Command::Licenses) => Ok([
             include_str!("../../../../LICENSE"),
             include_str!("../../../../THIRD-PARTY-NOTICES"),
@@ -343,8 +366,14 @@ impl Serve {
         let watched = Vec::from_iter(file.clone());
         let directory = self.reference.clone();
         let how = ReferenceArgs::default();
+        let mut variables = Variables::of_process();
+        // envoyproxy/ratelimit's JSON port is open to every host, and lets no caller add a rule.
+        if process.is_none() {
+            variables.declared = Some(std::sync::Arc::default());
+        }
         let load = move || {
-            load(
+            load_with(
+                variables.clone(),
                 file.as_deref(),
                 directory.as_deref(),
                 process,

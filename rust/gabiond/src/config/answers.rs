@@ -13,6 +13,8 @@ use serde::Deserialize;
 pub struct Answers {
     /// Which responses carry headers.
     pub headers: When,
+    /// Which answers to `POST /check` carry headers: by default all.
+    pub request_headers: When,
     /// Which header families are sent.
     pub families: Families,
     /// Which responses carry `dynamic_metadata`.
@@ -25,6 +27,11 @@ impl Answers {
     pub(super) fn new(headers: ResponseHeaders, metadata: Metadata) -> Self {
         Answers {
             headers: headers.when,
+            request_headers: if headers.is_when_stated {
+                headers.when
+            } else {
+                When::Always
+            },
             families: headers.families,
             metadata: metadata.when,
             reference_fields: metadata.reference_fields,

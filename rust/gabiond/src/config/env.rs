@@ -4,6 +4,7 @@
 //! unknown variable is an error if it looks like a misspelt setting, and a notice otherwise.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use gabion::config::overlay;
 use gabion_driver::StateFile;
@@ -13,6 +14,7 @@ use gabion_rule::policy::yaml::{Node, Pos, Value, nearest};
 
 use super::Purpose;
 use super::schema::{LISTS, settings, variable};
+use crate::declared::Declared;
 
 /// gabiond's variables that do not correspond to a setting.
 const OTHERS: [&str; 3] = ["GABION_LOG", "GABION_MEMBER", "GABION_TOKEN_FILE"];
@@ -27,6 +29,8 @@ pub struct Variables {
     pub(crate) runtime_root: Option<super::RuntimeRoot>,
     /// The state file, unless the configuration names another.
     pub(crate) default_state_file: Option<StateFile>,
+    /// The limits of applications, which join the configured rules.
+    pub(crate) declared: Option<Arc<Declared>>,
     /// Why the configuration is read.
     pub(crate) purpose: Purpose,
 }

@@ -212,7 +212,7 @@ fn unsupported(rules: &[&Rule]) -> impl Iterator<Item = String> {
             .queue
             .is_some_and(|queue| queue.timeout_ns >= RECIPE_TIMEOUT_NS)
         {
-            "makes the proxy wait in this rule's queue; the recipes admit a request after 1 s, so \
+            "makes the proxy wait in this rule's queue; the recipes wait for 1 s, so \
              make sure that the proxy's timeout is above the queue's"
         } else {
             return None;

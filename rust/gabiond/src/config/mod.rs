@@ -14,6 +14,8 @@ use gabion_rule::attributes::Attributes;
 use gabion_rule::policy::{FlagSpec, MapReader, Problems, yaml};
 use gabion_rule::{Rule, RuleTable};
 
+use crate::declared::Declared;
+
 mod answers;
 mod binds;
 mod env;
@@ -49,6 +51,9 @@ pub(crate) use startup::startup_settings;
 
 /// The prefix of those [`Config::notices`] that mean that a limit may not be enforced.
 pub(crate) const WARNING: &str = "warning: ";
+
+/// Starts the warning about a configuration that limits nothing.
+pub(crate) const NO_RULES: &str = "there are no rules";
 
 /// A rule's name for a notice, after its file and line if those are known.
 pub(crate) fn located_name(rule: &Rule) -> String {
@@ -105,8 +110,12 @@ pub struct Config {
     pub observe: Observe,
     /// Trace export, if enabled.
     pub traces: Option<Traces>,
-    /// No traces are sent, even if an `OTEL_*` variable names a collector. Only the demo sets it.
+    /// No traces are sent, even if an `OTEL_*` variable names a collector.
     pub(crate) never_traces: bool,
+    /// Takes the limits of applications; `None` if the member accepts none.
+    pub(crate) declared: Option<Arc<Declared>>,
+    /// Whether only the member's own user can reach the JSON port, which then needs no token.
+    pub(crate) has_private_socket: bool,
     /// The token that admin writes must present, if any.
     pub admin_token: Option<AdminToken>,
     /// The files and directories whose changes trigger a reload.

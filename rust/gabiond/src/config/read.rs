@@ -13,7 +13,9 @@ use gabion_rule::{Mode, RuleTable};
 
 use super::binds::{Binds, Purpose};
 use super::settings::{MemberSettings, Settings};
-use super::{Answers, Config, Observe, Variables, WARNING, forward_auth, reference, shortfalls};
+use super::{
+    Answers, Config, NO_RULES, Observe, Variables, WARNING, forward_auth, reference, shortfalls,
+};
 use crate::limits;
 use crate::options::source_variable;
 
@@ -88,6 +90,8 @@ pub(super) fn config(
             ..settings.observe
         },
         never_traces: false,
+        declared: variables.declared.clone(),
+        has_private_socket: false,
         admin_token: settings.admin_token_file.map(|file| file.content),
         watched,
         notices,
@@ -143,6 +147,9 @@ fn complete_policy(
         policy.notices.extend(found.policy.notices);
         watched = found.watched;
     }
+    if let Some(declared) = &variables.declared {
+        policy.rules.extend(declared.rules());
+    }
     note_policy(policy, settings.reference.is_some(), xds.is_some(), notices);
     watched
 }
@@ -155,7 +162,7 @@ fn note_policy(policy: &Policy, has_reference: bool, has_xds: bool, notices: &mu
     }
     if policy.rules.is_empty() {
         notices.push(format!(
-            "{WARNING}there are no rules, so every request is admitted; {}",
+            "{WARNING}{NO_RULES}, so every request is admitted; {}",
             no_rules_remedy(has_reference, has_xds)
         ));
     } else if policy.rules.iter().all(|rule| rule.mode == Mode::Disabled) {

@@ -18,7 +18,7 @@ use axum::http::{HeaderValue, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
 use crate::config::ForwardAuth;
-use crate::http_port::Refusals;
+use crate::http_port::{self, Refusals};
 use crate::member::Member;
 use crate::protocol::{Code, RateLimitResponse};
 use crate::service::Service;
@@ -26,6 +26,7 @@ use crate::{json, metadata};
 pub(crate) use connection::serve;
 use gabion::remote::Caller;
 use gabion_pipeline::stats::Cause;
+pub(crate) use request::select;
 
 /// What all connections share.
 struct Endpoint {
@@ -74,7 +75,10 @@ impl Endpoint {
         }
         let span = self.service.trace("forward auth", headers);
         let answer = match request::translate(&settings, headers) {
-            Ok(request) => self.service.decide_async(request, span).await,
+            Ok(request) => {
+                let deadline = http_port::deadline(headers);
+                self.service.decide_async(request, deadline, span).await
+            }
             Err(why) => {
                 if let Some(span) = span {
                     span.refuse(why);

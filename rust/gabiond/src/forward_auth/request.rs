@@ -76,7 +76,7 @@ fn hints(headers: &HeaderMap) -> impl Iterator<Item = (Bytes, Bytes)> + '_ {
 
 /// The entries with these keys, in the keys' order; `None` if one is missing. A descriptor is
 /// counted as it is, so it gets the path in its normal form.
-fn select(all: &[Entry], keys: &[Vec<u8>]) -> Option<Vec<Entry>> {
+pub(crate) fn select(all: &[Entry], keys: &[Vec<u8>]) -> Option<Vec<Entry>> {
     let mut entries = Vec::with_capacity(keys.len());
     for key in keys {
         let mut entry = all.iter().find(|entry| entry.key == *key)?.clone();

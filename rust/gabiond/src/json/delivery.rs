@@ -1,4 +1,4 @@
-//! Takes back the slots of `/json` answers that their caller never gets.
+//! Takes back the slots of JSON answers that their caller never gets.
 //!
 //! An answer can carry the id of a lease, which is followed through three stages, and revoked if
 //! it is lost in any:
@@ -54,6 +54,11 @@ impl Unsent {
         })
     }
 
+    /// Ties a lease to the connection's next write.
+    pub(super) fn push(&self, id: LeaseId) {
+        self.leases().push(id);
+    }
+
     fn take(&self) -> Vec<LeaseId> {
         std::mem::take(&mut self.leases())
     }
@@ -76,7 +81,7 @@ impl HttpBody for LeasedBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         if let Some(id) = self.lease.take() {
-            self.unsent.leases().push(id);
+            self.unsent.push(id);
         }
         Pin::new(&mut self.body).poll_frame(cx)
     }

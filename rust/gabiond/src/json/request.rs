@@ -1,58 +1,101 @@
 //! Reads the body of `POST /json`.
 //!
-//! Beyond protobuf's JSON mapping, an entry's value may be a number, a boolean or null.
-//!
-//! The body is therefore parsed twice. The first pass only locates the values. Numbers and booleans
-//! are then quoted in place, and the second pass reads the result as standard protobuf JSON.
+//! It follows protobuf's JSON mapping: a field has two spellings, null stands for its default, an
+//! integer may be quoted, and an enumeration is a name or a number. Beyond that mapping, an entry's
+//! value may be a number, a boolean or null.
 
-use std::borrow::Cow;
-
-use prost::Message as _;
-use prost_reflect::DynamicMessage;
-use serde::de::{Error as _, Visitor};
+use bytes::Bytes;
+use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use serde_json::Error;
-use serde_json::value::RawValue;
 
-use crate::protocol::{RateLimitDescriptor, RateLimitRequest};
+use super::value::Scalar;
+use crate::protocol::{
+    Entry, RateLimitDescriptor, RateLimitOverride, RateLimitRequest, RateLimitUnit,
+};
 
-const REQUEST: &str = "envoy.service.ratelimit.v3.RateLimitRequest";
-
-/// The values of a call's entries as they are written, so that no digit of a number is lost.
 #[derive(Deserialize)]
-struct Written<'b> {
-    #[serde(borrow)]
-    descriptors: Vec<WrittenDescriptor<'b>>,
+#[serde(deny_unknown_fields)]
+struct WrittenRequest {
+    domain: Option<String>,
+    descriptors: Option<Vec<WrittenDescriptor>>,
+    #[serde(alias = "hitsAddend")]
+    hits_addend: Option<Integer<u32>>,
 }
 
 #[derive(Deserialize)]
-struct WrittenDescriptor<'b> {
-    #[serde(borrow)]
-    entries: Option<Vec<WrittenEntry<'b>>>,
+#[serde(deny_unknown_fields)]
+struct WrittenDescriptor {
+    entries: Option<Vec<WrittenEntry>>,
+    limit: Option<WrittenLimit>,
+    #[serde(alias = "hitsAddend")]
+    hits_addend: Option<Integer<u64>>,
+    #[serde(alias = "isNegativeHits")]
+    is_negative_hits: Option<bool>,
 }
 
 #[derive(Deserialize)]
-struct WrittenEntry<'b> {
-    /// `None` only if there is no such field.
-    #[serde(borrow, default, deserialize_with = "even_null")]
-    value: Option<&'b RawValue>,
+#[serde(deny_unknown_fields)]
+struct WrittenEntry {
+    key: Option<String>,
+    #[serde(default = "empty_text")]
+    value: Scalar,
 }
 
-impl WrittenEntry<'_> {
-    fn is_null(&self) -> bool {
-        self.value.is_some_and(|value| value.get() == "null")
+fn empty_text() -> Scalar {
+    Scalar(Some(Bytes::new()))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WrittenLimit {
+    #[serde(alias = "requestsPerUnit")]
+    requests_per_unit: Option<Integer<u32>>,
+    unit: Option<Unit>,
+    #[serde(alias = "unitMultiplier")]
+    unit_multiplier: Option<Integer<u32>>,
+}
+
+/// A whole number, which may be quoted or written as `2.0`.
+struct Integer<T>(T);
+
+impl<'de, T: TryFrom<i128>> Deserialize<'de> for Integer<T> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let text = Scalar::deserialize(from)?.0.unwrap_or_default();
+        let why = "expected a whole number within the field's range";
+        whole_number(&text)
+            .map(Integer)
+            .ok_or_else(|| D::Error::custom(why))
     }
 }
 
-/// Keeps a null as a raw value, which serde would otherwise read as `None`.
-fn even_null<'b, D: Deserializer<'b>>(from: D) -> Result<Option<&'b RawValue>, D::Error> {
-    Deserialize::deserialize(from).map(Some)
+fn whole_number<T: TryFrom<i128>>(text: &[u8]) -> Option<T> {
+    let text = str::from_utf8(text).ok()?;
+    if let Ok(number) = text.parse::<i128>() {
+        return number.try_into().ok();
+    }
+    let number: f64 = text.parse().ok()?;
+    if number.fract() != 0.0 {
+        return None;
+    }
+    #[allow(clippy::cast_possible_truncation)] // it saturates, to a value that no field holds
+    (number as i128).try_into().ok()
+}
+
+struct Unit(i32);
+
+impl<'de> Deserialize<'de> for Unit {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let text = Scalar::deserialize(from)?.0.unwrap_or_default();
+        let named = RateLimitUnit::from_str_name(&String::from_utf8_lossy(&text));
+        let unit = named.map(i32::from).or_else(|| whole_number(&text));
+        let why = "a unit is SECOND, MINUTE, HOUR, DAY, MONTH or YEAR";
+        unit.map(Unit).ok_or_else(|| D::Error::custom(why))
+    }
 }
 
 /// Parses a call's body. `fits_rule` says whether a descriptor of a domain matches a rule or has a
 /// limit override.
-///
-/// A number or a boolean stands for its text as written: `42` is `"42"`, and `42.0` is another key.
 ///
 /// An entry whose value is null is removed from its descriptor. But a rule that matches whole
 /// descriptors may need that entry, and its removal would let the request escape the limit. So if
@@ -63,93 +106,126 @@ pub(super) fn read(
     body: &[u8],
     fits_rule: impl Fn(&[u8], &RateLimitDescriptor) -> bool,
 ) -> Result<RateLimitRequest, Error> {
-    let Ok(written) = serde_json::from_slice::<Written<'_>>(body) else {
-        return read_protobuf_json(body); // its error is the more exact one
-    };
-    let mut request = read_protobuf_json(&with_texts(body, &written))?;
-    for (descriptor, written) in request.descriptors.iter_mut().zip(&written.descriptors) {
-        let mut written = written.entries.iter().flatten();
-        if !written.clone().any(WrittenEntry::is_null) {
-            continue;
-        }
-        let with_empty_values = descriptor.clone();
-        let entries = &mut descriptor.entries;
-        entries.retain(|_| !written.next().is_some_and(WrittenEntry::is_null));
-        let needs_empty_values = !entries.is_empty()
-            && !fits_rule(&request.domain, descriptor)
-            && fits_rule(&request.domain, &with_empty_values);
-        if needs_empty_values {
-            *descriptor = with_empty_values;
-        }
-    }
-    Ok(request)
+    let written: WrittenRequest = serde_json::from_slice(body)?;
+    let domain = Bytes::from(written.domain.unwrap_or_default());
+    let descriptors = written.descriptors.unwrap_or_default().into_iter();
+    let descriptors = descriptors.map(|one| one.convert(|fitted| fits_rule(&domain, fitted)));
+    Ok(RateLimitRequest {
+        descriptors: descriptors.collect(),
+        hits_addend: written.hits_addend.map_or(0, |hits| hits.0),
+        domain,
+    })
 }
 
-/// Reads a string in which a character may have been cut in half.
-struct Lossy;
-
-impl Visitor<'_> for Lossy {
-    type Value = String;
-
-    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("a string")
-    }
-
-    fn visit_bytes<E>(self, bytes: &[u8]) -> Result<String, E> {
-        Ok(String::from_utf8_lossy(bytes).into_owned())
-    }
-}
-
-/// The JSON string that stands for a number, a boolean or a string with a lone surrogate.
-fn replacement(value: &RawValue) -> Option<String> {
-    let text = value.get();
-    match text.as_bytes() {
-        [b'-' | b'0'..=b'9', ..] | b"true" | b"false" => Some(format!("\"{text}\"")),
-        // Only a `\u` escape can be half of a character, which the second pass would refuse.
-        [b'"', ..] if text.contains("\\u") => {
-            serde_json::to_string(&value.deserialize_bytes(Lossy).ok()?).ok()
+impl WrittenDescriptor {
+    fn convert(self, fits_rule: impl Fn(&RateLimitDescriptor) -> bool) -> RateLimitDescriptor {
+        let written = self.entries.unwrap_or_default();
+        let mut entries = Vec::with_capacity(written.len());
+        let mut null_positions = Vec::new();
+        for entry in written {
+            if entry.value.0.is_none() {
+                null_positions.push(entries.len());
+            }
+            entries.push(Entry {
+                key: entry.key.unwrap_or_default().into(),
+                value: entry.value.0.unwrap_or_default(),
+            });
         }
-        _ => None,
-    }
-}
-
-/// `body` with the [`replacement`] of each value that has one.
-fn with_texts<'b>(body: &'b [u8], written: &Written<'b>) -> Cow<'b, [u8]> {
-    let descriptors = written.descriptors.iter();
-    let entries = descriptors.flat_map(|descriptor| descriptor.entries.iter().flatten());
-    let mut quoted = Vec::new();
-    let mut copied = 0;
-    for value in entries.filter_map(|entry| entry.value) {
-        let Some(text) = replacement(value) else {
-            continue;
+        let with_empty_values = RateLimitDescriptor {
+            entries,
+            limit: self.limit.map(|limit| RateLimitOverride {
+                requests_per_unit: limit.requests_per_unit.map_or(0, |hits| hits.0),
+                unit: limit.unit.map_or(0, |unit| unit.0),
+                unit_multiplier: limit.unit_multiplier.map(|units| units.0),
+            }),
+            hits_addend: self.hits_addend.map(|hits| hits.0),
+            is_negative_hits: self.is_negative_hits.unwrap_or(false),
         };
-        let value = value.get();
-        // The values are slices of `body`, in its order.
-        let start = value.as_ptr().addr() - body.as_ptr().addr();
-        quoted.extend_from_slice(&body[copied..start]);
-        quoted.extend_from_slice(text.as_bytes());
-        copied = start + value.len();
+        if null_positions.is_empty() {
+            return with_empty_values;
+        }
+        let mut without_nulls = with_empty_values.clone();
+        let mut positions = 0..;
+        without_nulls.entries.retain(|_| {
+            let position = positions.next().unwrap_or_default();
+            null_positions.binary_search(&position).is_err()
+        });
+        let needs_empty_values = !without_nulls.entries.is_empty()
+            && !fits_rule(&without_nulls)
+            && fits_rule(&with_empty_values);
+        if needs_empty_values {
+            with_empty_values
+        } else {
+            without_nulls
+        }
     }
-    if quoted.is_empty() {
-        return body.into();
-    }
-    quoted.extend_from_slice(&body[copied..]);
-    quoted.into()
-}
-
-fn read_protobuf_json(body: &[u8]) -> Result<RateLimitRequest, Error> {
-    let Some(form) = super::message(REQUEST) else {
-        return Err(Error::custom("the protocol descriptors are missing"));
-    };
-    let mut text = serde_json::Deserializer::from_slice(body);
-    let read = DynamicMessage::deserialize(form, &mut text)?;
-    text.end()?;
-    RateLimitRequest::decode(read.encode_to_vec().as_slice()).map_err(Error::custom)
 }
 
 #[cfg(test)]
 mod tests {
+    use prost::Message as _;
+    use prost_reflect::DynamicMessage;
+
     use super::*;
+    use crate::protocol::message_descriptor;
+
+    #[test]
+    fn it_reads_what_protobuf_s_own_mapping_reads() {
+        let form = message_descriptor("RateLimitRequest");
+        let reference = |body: &str| {
+            let mut text = serde_json::Deserializer::from_str(body);
+            let message = DynamicMessage::deserialize(form.clone(), &mut text).ok()?;
+            RateLimitRequest::decode(&*message.encode_to_vec()).ok()
+        };
+        let numbers = [
+            "0",
+            "7",
+            "\"7\"",
+            "null",
+            "-1",
+            "1.5",
+            "4294967296",
+            "true",
+            "[]",
+        ];
+        let texts = ["\"a\"", "\"\"", "null", "\"\\u00e9\\n\"", "7"];
+        let units = ["\"MINUTE\"", "2", "null", "\"minute\"", "99", "true"];
+        let cases: [(&str, &[&str]); 12] = [
+            (r#"{"domain": @}"#, &texts),
+            (r#"{"hitsAddend": @}"#, &numbers),
+            (r#"{"hits_addend": @}"#, &numbers),
+            (r#"{"descriptors": @}"#, &["null", "[]", "[{}]", "{}", "7"]),
+            (r#"{"descriptors": [{"hitsAddend": @}]}"#, &numbers),
+            (
+                r#"{"descriptors": [{"isNegativeHits": @}]}"#,
+                &["true", "null", "1"],
+            ),
+            (r#"{"descriptors": [{"entries": [{"key": @}]}]}"#, &texts),
+            (
+                r#"{"descriptors": [{"limit": @}]}"#,
+                &["null", "{}", "{\"a\": 1}"],
+            ),
+            (r#"{"descriptors": [{"limit": {"unit": @}}]}"#, &units),
+            (
+                r#"{"descriptors": [{"limit": {"requestsPerUnit": @}}]}"#,
+                &numbers,
+            ),
+            (
+                r#"{"descriptors": [{"limit": {"requests_per_unit": @}}]}"#,
+                &numbers,
+            ),
+            (
+                r#"{"descriptors": [{"limit": {"unitMultiplier": @}}]}"#,
+                &numbers,
+            ),
+        ];
+        for (template, values) in cases {
+            for value in values {
+                let body = template.replace('@', value);
+                assert_eq!(read(body.as_bytes()).ok(), reference(&body), "{body}");
+            }
+        }
+    }
 
     fn read(body: &[u8]) -> Result<RateLimitRequest, Error> {
         super::read(body, |_, _| true)

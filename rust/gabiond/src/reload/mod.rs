@@ -17,6 +17,7 @@ use gabion_observe::events::Event;
 use gabion_support::heap;
 use gabion_support::watch::Watch;
 
+use crate::application::Application;
 use crate::config::Config;
 use crate::limits::{CHANGES_LOGGED, WATCH_EVERY, WATCH_TIME_PART};
 use crate::logging::RELOAD_TARGET;
@@ -37,6 +38,8 @@ pub struct Origin {
     /// Set if the process is configured by the environment variables of envoyproxy/ratelimit, which
     /// gabiond can replace.
     pub(crate) process: Option<&'static Process>,
+    /// Set if the process serves the workers of one application, and ends with them.
+    pub(crate) application: Option<Application>,
 }
 
 impl Origin {
@@ -45,6 +48,7 @@ impl Origin {
     pub fn new(watched: Vec<PathBuf>, load: Load) -> Self {
         Self {
             process: None,
+            application: None,
             load,
             watch: Watch::new(watched),
         }

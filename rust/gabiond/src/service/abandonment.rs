@@ -1,9 +1,9 @@
 //! Warns when an HTTP caller gives up while its call waits in a queue or for a delay.
 //!
-//! Unlike a gRPC call, an HTTP call carries no deadline that gabiond could keep. Most callers admit
-//! their request after a timeout, so a timeout that is shorter than the queue's switches the limit
-//! off. The HTTP server drops the future of a call whose caller has left, and a guard in that
-//! future notices the drop.
+//! An HTTP call need not state its timeout. Most callers admit their request after a timeout, so
+//! one that gabiond does not know, and that is shorter than the queue's, switches the limit off.
+//! The HTTP server drops the future of a call whose caller has left, and a guard in that future
+//! notices the drop.
 
 use std::time::{Duration, Instant};
 
@@ -42,7 +42,8 @@ impl Drop for Abandonment {
                 event = "queue_abandoned",
                 waited_ms = waited.as_millis(),
                 "a caller gave up while it waited in a queue or for a delay; if it then admits its \
-                 request, the limit does not hold, so raise its timeout above that wait"
+                 request, the limit does not hold, so send its timeout in the header \
+                 Gabion-Timeout-Ms, or raise the timeout above that wait"
             );
         }
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{BoxFuture, FutureExt as _};
 use gabion::in_flight::LeaseId;
-use gabion::remote::{Delay, Outcome, Pending};
+use gabion::remote::{Caller, Delay, Outcome, Pending};
 use gabion_driver::monotonic_now;
 use gabion_support::throttle::Throttle;
 
@@ -18,6 +18,8 @@ use crate::protocol::{RateLimitRequest, RateLimitResponse};
 
 /// The response to a call that waits. Dropping it returns the call's grants.
 pub(crate) type Waiting = BoxFuture<'static, RateLimitResponse>;
+/// As [`Waiting`], with the whole answer.
+pub(super) type Deciding = BoxFuture<'static, Answer>;
 
 /// A call whose first attempt has not answered it.
 pub(super) struct Unanswered {
@@ -53,19 +55,23 @@ impl Service {
         request: RateLimitRequest,
         deadline: Option<Instant>,
         timing: Timing,
-    ) -> Waiting {
+    ) -> Deciding {
         let Timing { span, timer } = timing;
         let service = self.clone();
         let descriptors = request.descriptors.len();
         self.detach(descriptors, async move {
             let unknown = leases::take_back(service.limiter(), &request, deadline).await;
-            let mut response = service.answer_async(request, deadline, span).await;
+            let mut answer = service.answer_async(request, deadline, span).await;
             if unknown > 0 {
-                let fields = &mut response.dynamic_metadata.get_or_insert_default().fields;
+                let fields = &mut answer
+                    .response
+                    .dynamic_metadata
+                    .get_or_insert_default()
+                    .fields;
                 fields.insert("slots_unknown".to_owned(), unknown.into());
             }
             drop(timer);
-            response
+            answer
         })
     }
 
@@ -73,17 +79,17 @@ impl Service {
     fn detach(
         &self,
         descriptors: usize,
-        decision: impl Future<Output = RateLimitResponse> + Send + 'static,
-    ) -> Waiting {
+        decision: impl Future<Output = Answer> + Send + 'static,
+    ) -> Deciding {
         let service = self.clone();
         let task = tokio::spawn(decision);
-        task.map(move |response| response.unwrap_or_else(|_| service.admit(descriptors)))
+        task.map(move |answer| answer.unwrap_or_else(|_| service.admit(descriptors).into()))
             .boxed()
     }
 
     /// The future that finishes a call, and then ends its span.
     #[cold]
-    pub(super) fn suspend(&self, call: Unanswered, timing: Timing) -> Waiting {
+    pub(super) fn suspend(&self, call: Unanswered, timing: Timing) -> Deciding {
         let Unanswered {
             request,
             pending,
@@ -100,12 +106,12 @@ impl Service {
             }
         );
         let decision = async move {
-            let response = service.finish(&request, pending, outcome, deadline).await;
+            let answer = service.finish(&request, pending, outcome, deadline).await;
             if let Some(span) = span {
-                span.end(&request, Ok(&response));
+                span.end(&request, Ok(&answer.response));
             }
             drop(timer);
-            response
+            answer
         };
         if !has_overdraft {
             return decision.boxed();
@@ -122,7 +128,7 @@ impl Service {
         mut pending: Pending,
         mut outcome: Outcome<Answer>,
         deadline: Option<Instant>,
-    ) -> RateLimitResponse {
+    ) -> Answer {
         // The answer of the rules with `delay`, if they were decided before the other rules.
         let mut earlier = None;
         loop {
@@ -130,7 +136,7 @@ impl Service {
                 Outcome::Parked { .. } => {
                     let wait = self.limiter().wait(&mut pending, time_until(deadline));
                     if AssertUnwindSafe(wait).catch_unwind().await.is_err() {
-                        return self.admit(request.descriptors.len());
+                        return self.admit(request.descriptors.len()).into();
                     }
                 }
                 Outcome::Decided(verdict) => {
@@ -157,7 +163,9 @@ impl Service {
     /// The call has been charged, so it is admitted early in those cases.
     async fn wait_out(&self, delay: &Delay, deadline: Option<Instant>) {
         let mut length = delay.length;
-        if let Some(patience) = time_until(deadline)
+        // A proxy may pass on a client's own header with a timeout, which must shorten no delay.
+        if self.caller != Caller::ForwardAuth
+            && let Some(patience) = time_until(deadline)
             && patience < length
         {
             warn_of_short_delay(delay, patience);

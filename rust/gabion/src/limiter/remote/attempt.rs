@@ -156,7 +156,7 @@ impl<T, F: Fn(Findings<'_>) -> T> Respond for &Responding<'_, F> {
     fn end(self) -> End {
         match self.call.caller {
             Caller::ForwardAuth => End::Unseen,
-            Caller::Envoy | Caller::Program => End::Reported,
+            Caller::Envoy | Caller::Program | Caller::Application => End::Reported,
         }
     }
 
@@ -263,7 +263,7 @@ impl<T, F: Fn(Findings<'_>) -> T> Respond for &Responding<'_, F> {
 fn report_response(services: &Services, call: &Call<'_>, conclusion: &Conclusion<'_>) {
     let mut reported = Vec::new();
     for descriptor in call.descriptors {
-        if let Some(entries) = without_status(descriptor.entries) {
+        if let Some(entries) = without_status(descriptor.entries, call.caller) {
             reported.push((descriptor, entries));
         }
     }
@@ -275,8 +275,11 @@ fn report_response(services: &Services, call: &Call<'_>, conclusion: &Conclusion
         ..**descriptor
     }));
     let admitted = Call {
-        // Whoever reports, each descriptor is matched by itself.
-        caller: Caller::Envoy,
+        // The descriptors of forward auth have lost their order, so each is matched by itself.
+        caller: match call.caller {
+            Caller::ForwardAuth => Caller::Envoy,
+            caller => caller,
+        },
         descriptors: &descriptors,
         ..*call
     };
@@ -290,10 +293,12 @@ fn report_response(services: &Services, call: &Call<'_>, conclusion: &Conclusion
 }
 
 /// The entries without `status`, if the status shows that their request was admitted.
-fn without_status<'e>(entries: &'e [Entry<'e>]) -> Option<Vec<Entry<'e>>> {
+fn without_status<'e>(entries: &'e [Entry<'e>], caller: Caller) -> Option<Vec<Entry<'e>>> {
     let status = statuses(entries).next()?;
+    // An application reports only the requests that were admitted.
+    let is_doubtful = caller != Caller::Application && MAYBE_NOT_ADMITTED.contains(&status);
     // Rules read an empty value as a missing value.
-    if status.is_empty() || MAYBE_NOT_ADMITTED.contains(&status) {
+    if status.is_empty() || is_doubtful {
         return None;
     }
     let others = entries.iter().filter(|(name, _)| *name != STATUS);

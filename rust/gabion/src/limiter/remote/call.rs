@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use gabion_observe::unmatched::Sender;
 use gabion_pipeline::{Entry, ReferenceMode};
-use gabion_rule::OverridePeriod;
+use gabion_rule::{OverridePeriod, RuleIdx};
 use smallvec::SmallVec;
 
 use crate::limiter::attributes::{All, Attributes};
@@ -18,6 +18,8 @@ pub enum Caller {
     Envoy,
     /// A program, which chooses the descriptors itself.
     Program,
+    /// An application, whose descriptors all describe one request. Each has a [`Scope`].
+    Application,
     /// A proxy that asks before it forwards a request, and never reports that request's end.
     ///
     /// The first descriptor has all attributes, and is for the rules with `match: request`. The
@@ -30,7 +32,7 @@ impl Caller {
     pub(super) fn sender(self) -> Sender {
         match self {
             Caller::Envoy => Sender::Descriptors,
-            Caller::Program => Sender::Program,
+            Caller::Program | Caller::Application => Sender::Program,
             Caller::ForwardAuth => Sender::Attributes,
         }
     }
@@ -69,6 +71,19 @@ pub struct Descriptor<'d> {
     pub selection: Selection,
 }
 
+/// Which rules a descriptor of [`Caller::Application`] is for.
+#[derive(Clone, Debug, Default)]
+pub struct Scope {
+    /// The only rules that may count it; `None` for all rules.
+    pub rules: Option<SmallVec<[RuleIdx; 4]>>,
+    /// Whether it repeats some attributes of the descriptor before it, only for the rules that
+    /// match a descriptor as a whole.
+    pub is_subset: bool,
+    /// Whether an earlier call has counted it. Such descriptors come first, and are there so that
+    /// the request is not counted twice.
+    pub is_charged: bool,
+}
+
 /// A request for one verdict. All of its descriptors are charged, or none.
 #[derive(Clone, Copy, Debug)]
 pub struct Call<'c> {
@@ -78,6 +93,8 @@ pub struct Call<'c> {
     pub domain: &'c [u8],
     /// A finding refers to its descriptor by the position in this list.
     pub descriptors: &'c [Descriptor<'c>],
+    /// The scope of each descriptor for [`Caller::Application`], and otherwise empty.
+    pub scopes: &'c [Scope],
     /// Whether the caller has stated a cost, and not left the default of one hit.
     pub states_cost: bool,
     /// Whether the caller has promised to report the status of its response.

@@ -28,8 +28,9 @@ pub(super) struct Selecting<'s> {
 
 impl Select for Selecting<'_> {
     #[inline(always)]
-    fn counts_skipped(&self, _descriptor: usize) -> bool {
-        self.reports
+    fn counts_skipped(&self, descriptor: usize) -> bool {
+        let scope = self.call.scopes.get(descriptor);
+        self.reports && !scope.is_some_and(|scope| scope.is_charged)
     }
 
     /// Warns if the reason suggests a mistake in Envoy's configuration.
@@ -49,8 +50,10 @@ impl Select for Selecting<'_> {
         if self.is_rare {
             selector.mark_rare();
         }
-        if self.call.caller == Caller::ForwardAuth {
-            return self.add_forwarded(selector);
+        match self.call.caller {
+            Caller::ForwardAuth => return self.add_forwarded(selector),
+            Caller::Application => return self.add_scoped(selector),
+            Caller::Envoy | Caller::Program => {}
         }
         for (position, descriptor) in self.call.descriptors.iter().enumerate() {
             if self.policy.budgets.concern(descriptor.hits) {
@@ -120,6 +123,48 @@ impl<'s> Selecting<'s> {
             matched.any |= selector.whole(domain, entries).any;
         }
         self.report(matched, first.entries);
+    }
+
+    /// See [`Caller::Application`]. The request is unmatched only if all its descriptors are.
+    #[inline(never)]
+    fn add_scoped(
+        &self,
+        selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>,
+    ) {
+        let call = self.call;
+        let mut matched = Matched::default();
+        for (position, (descriptor, scope)) in call.descriptors.iter().zip(call.scopes).enumerate()
+        {
+            if self.policy.budgets.concern(descriptor.hits) {
+                selector.mark_rare();
+            }
+            selector.cost = Cost {
+                descriptor: position,
+                hits: descriptor.hits,
+                refund: descriptor.is_refund,
+            };
+            let entries = pipeline::Descriptor(descriptor.entries);
+            let found = match &scope.rules {
+                _ if scope.is_subset => selector.whole(call.domain, entries),
+                Some(rules) => selector.among(rules, call.domain, entries),
+                None => selector.descriptor(call.domain, entries),
+            };
+            if let (true, Some(rules)) = (scope.is_subset, &scope.rules) {
+                selector.keep_only(rules);
+            }
+            matched.any |= found.any;
+            matched.untrusted_peer = matched.untrusted_peer.or(found.untrusted_peer);
+        }
+        let charged = call.scopes.partition_point(|scope| scope.is_charged);
+        selector.count_once(charged);
+        // Whoever names rules learns from the answer that none has applied.
+        let is_named = call
+            .scopes
+            .last()
+            .is_some_and(|scope| scope.rules.is_some());
+        if let (false, Some(first)) = (is_named, call.descriptors.get(charged)) {
+            self.report(matched, first.entries);
+        }
     }
 
     #[inline]

@@ -1,21 +1,14 @@
 //! Gives back the quota that a request has used, if a limiter then rejects the request.
 
 use gabion_pipeline::{Batch, Check, Rules as _};
-use gabion_rule::{Counted, Mode, Rule};
+use gabion_rule::{Counted, Rule};
 
 use super::{Evaluator, RequestContext};
 use crate::config::stock::Family;
 
-/// The shortest period of a quota. A shorter limit recovers soon, and is there to count floods.
-const QUOTA_PERIOD_MIN_NS: u64 = 3_600 * 1_000_000_000;
-
 /// Whether a rule is a quota that only served requests may use.
 pub(crate) fn is_quota(rule: &Rule) -> bool {
-    let is_zone = Family::of_domain(&rule.domain).is_some();
-    rule.mode == Mode::Enforce
-        && rule.memory_ns() >= QUOTA_PERIOD_MIN_NS
-        && !rule.overdraft.is_stated()
-        && !is_zone
+    rule.charges_only_served() && Family::of_domain(&rule.domain).is_none()
 }
 
 /// Whether a request has passed the access checks of its current location.

@@ -1,0 +1,54 @@
+//! The values of entries and attributes in JSON, and text in replies.
+
+use bytes::Bytes;
+use serde::de::{Error as _, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::value::RawValue;
+
+/// Text, a number or a boolean; `None` for null.
+///
+/// A number or a boolean stands for its text as written: `42` is `"42"`, and `42.0` is another key.
+#[derive(Debug)]
+pub(crate) struct Scalar(pub(crate) Option<Bytes>);
+
+impl<'de> Deserialize<'de> for Scalar {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        // The raw text keeps every digit of a number.
+        let value = <&RawValue>::deserialize(from)?;
+        let text = match value.get().as_bytes() {
+            b"null" => return Ok(Scalar(None)),
+            [b'[' | b'{', ..] => {
+                let why = "a value must be text, a number, a boolean or null";
+                return Err(D::Error::custom(why));
+            }
+            [b'"', text @ .., b'"'] if !text.contains(&b'\\') => Bytes::copy_from_slice(text),
+            [b'"', ..] => value.deserialize_bytes(Lossy).map_err(D::Error::custom)?,
+            text => Bytes::copy_from_slice(text),
+        };
+        Ok(Scalar(Some(text)))
+    }
+}
+
+/// Reads a string in which a character may have been cut in half.
+struct Lossy;
+
+impl Visitor<'_> for Lossy {
+    type Value = Bytes;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a string")
+    }
+
+    fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Bytes, E> {
+        Ok(String::from_utf8_lossy(bytes).into_owned().into())
+    }
+}
+
+/// Bytes that are written as a string.
+pub(crate) struct Text<'t>(pub(crate) &'t [u8]);
+
+impl Serialize for Text<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(&String::from_utf8_lossy(self.0))
+    }
+}
