@@ -5,22 +5,22 @@
 const { spawn } = require('node:child_process');
 const { constants } = require('node:os');
 
-const platformPackage = `gabion-${process.platform}-${process.arch}`;
+const { ADVICE, shippedBinary } = require('./binary.js');
 
 /**
  * @param {string} reason
  * @returns {never}
  */
 function fail(reason) {
-  console.error(`gabiond: ${reason}. Gabion's docs/install.md has other ways to install gabiond.`);
+  console.error(`gabiond: ${reason}. ${ADVICE}.`);
   process.exit(1);
 }
 
 function findBinary() {
   try {
-    return require.resolve(`${platformPackage}/gabiond`);
-  } catch {
-    return fail(`the optional package ${platformPackage}, which has the binary, is not installed`);
+    return shippedBinary();
+  } catch (error) {
+    return fail(/** @type {Error} */ (error).message);
   }
 }
 

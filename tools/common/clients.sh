@@ -2,7 +2,8 @@
 # shellcheck shell=bash
 
 CLIENTS="$CACHE/clients"
-CLIENTS_NPM=(express@5.3.0 express4@npm:express@4.22.3 @types/express@5.0.6 @types/node@26.6.13)
+CLIENTS_NPM=(express@5.3.0 express4@npm:express@4.22.3 @types/express@5.0.6 @types/node@26.6.13
+    cors@2.8.6 fastify@5.12.13 @fastify/cors@11.4.3 hono@5.0.10 @hono/node-server@2.2.1)
 
 # Installs the frameworks into CLIENTS, which is a Python environment and has a node_modules.
 need_frameworks() {

@@ -7,15 +7,18 @@ const logger = { warn: (message) => warnings.push(message) };
 const decisions = [];
 let client;
 
+const numbered = (decision) => ({ ...decision, index: decisions.push(decision) - 1 });
+
 const methods = {
   create(options) {
+    client?.close();
     client = new Client({ ...options, logger });
   },
-  async check(descriptors, options) {
-    const decision = await client.check(descriptors, options);
-    return { ...decision, index: decisions.push(decision) - 1 };
-  },
+  check: (descriptors, options) => client.check(descriptors, options).then(numbered),
+  wait: (descriptors, options) => client.wait(descriptors, options).then(numbered),
   finish: (index, outcome) => client.finish(decisions[index], outcome),
+  usage: (rule, attributes) => client.usage(rule, attributes),
+  reset: (rule, attributes) => client.reset(rule, attributes),
 };
 
 for await (const line of createInterface({ input: process.stdin })) {
@@ -24,6 +27,7 @@ for await (const line of createInterface({ input: process.stdin })) {
     const result = await methods[method](...parameters);
     console.log(JSON.stringify({ result, warnings: warnings.splice(0) }));
   } catch (error) {
-    console.log(JSON.stringify({ thrown: error.message }));
+    const { message: thrown, name } = error;
+    console.log(JSON.stringify({ thrown, name, warnings: warnings.splice(0) }));
   }
 }
