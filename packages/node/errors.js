@@ -33,7 +33,7 @@ class Failure {
  */
 function asFailure(caught) {
   // `instanceof` would miss the failure of a Daemon from another copy of the package.
-  if (caught instanceof Object && 'mayHaveCounted' in caught) {
+  if (typeof caught === 'object' && caught !== null && 'mayHaveCounted' in caught) {
     return /** @type {Failure} */ (caught);
   }
   throw caught;

@@ -80,9 +80,11 @@ function policyGuard(settings) {
     if (isAbsent(key)) {
       // The rules are not known here, but nothing else tells such requests apart.
       if (isAbsent(user)) warnOfAddress(exchange, address, proxies, caller.logger);
+      if (settings.key && !isPreflight) known.key = known.address;
       return [known];
     }
     const list = Array.isArray(key) ? key : [key];
+    // With a plain value, the same function can serve the limits from code.
     if (!list.every(isDescriptor)) return [{ ...known, key: keyOf(key) }];
     return list.map((descriptor) => ({ ...known, ...attributesOf(descriptor) }));
   });

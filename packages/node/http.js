@@ -110,7 +110,7 @@ class HttpPassage extends Passage {
 }
 
 /**
- * Checks a request, and calls one of the two functions.
+ * Checks a request, and calls `proceed` or `fail`.
  * @param {Guard[]} guards
  * @param {HttpExchange & Exchange} exchange
  * @param {(decision: Decision | undefined) => void} proceed Gets nothing if the client has left.
@@ -121,7 +121,7 @@ function admit(guards, exchange, proceed, fail) {
   const passage = (res[PASSAGE] ??= new HttpPassage());
   const failSafely = (/** @type {unknown} */ error) => {
     // The frameworks take a false error for permission to go on.
-    fail(error instanceof Object ? /** @type {Error} */ (error) : new Error(String(error)));
+    fail(/** @type {Error} */ (error) || new Error(`a limit's function threw ${error}`));
   };
   passage.admit(guards, exchange).then(
     (decision) => {

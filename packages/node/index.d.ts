@@ -157,7 +157,7 @@ export interface LimitOptions<Request extends unknown[] = never[]> {
   key?: KeyFunction<Request>;
   /** A request's hits; 1 by default. */
   cost?: Cost<Request>;
-  /** Makes the first rate a token bucket of this size. */
+  /** Makes the rate a token bucket of this size. */
   burst?: number;
   /** How many requests of a key may run at once. */
   concurrency?: number;

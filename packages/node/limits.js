@@ -40,10 +40,8 @@ function checkTerms(rate, { name, burst, concurrency, statuses }) {
   if (rate === undefined && concurrency === undefined) {
     throw new TypeError("a limit needs a rate such as '5/minute', or concurrency, or rules");
   }
-  if (rate === undefined && (burst !== undefined || statuses !== undefined)) {
-    throw new TypeError('burst and statuses need a rate');
-  }
   if (statuses === undefined) return;
+  if (rate === undefined) throw new TypeError('statuses needs a rate');
   const isList = Array.isArray(statuses) && statuses.length > 0;
   if (!isList || !statuses.every((status) => Number.isInteger(status) && isStatus(status))) {
     throw new TypeError(`statuses must be a list such as [401], not ${inspect(statuses)}`);
@@ -78,14 +76,13 @@ class Limits {
     checkTerms(rate, terms);
     const { burst, concurrency } = terms;
     const rates = rate === undefined ? [] : ratesOf(rate);
+    if (burst && rates.length !== 1) throw new TypeError('burst needs exactly one rate');
     const statuses = terms.statuses && [...new Set([...terms.statuses, CLIENT_LEFT])].sort();
     const parts = rates.map((part) => part.name);
     if (concurrency) parts.push(`${concurrency}-at-once`);
     const name = terms.name ?? this.#freeName(parts.join('-and-'));
     /** @type {Rule[]} */
-    const rules = rates.map((part, index) => {
-      return { name, by, rate: part.rate, burst: index === 0 ? burst : undefined, statuses };
-    });
+    const rules = rates.map((part) => ({ name, by, rate: part.rate, burst, statuses }));
     if (concurrency) rules.push({ name, by, concurrency });
     for (const [index, rule] of rules.entries()) if (index > 0) rule.name += `:${index + 1}`;
     if (!isDeepStrictEqual(this.#rules.getOrInsert(name, rules), rules)) {

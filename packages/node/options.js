@@ -7,6 +7,8 @@ const { inspect } = require('node:util');
 
 // Node runs a longer timer at once.
 const MAX_TIMEOUT_MS = 2 ** 31 - 1;
+// gabiond refuses all limits of an application if it cannot take one of them.
+const MAX_COUNT = 1e9;
 
 /**
  * Throws unless `options` is an object that has only the known names.
@@ -51,14 +53,15 @@ function checkFunctions(options) {
 }
 
 /**
- * Throws unless each option that is set is a whole number of at least `least`.
+ * Throws unless each option that is set is a whole number from `least` to MAX_COUNT.
  * @param {Record<string, number | undefined>} options
  * @param {number} least
  */
 function checkCounts(options, least) {
   for (const [name, value] of Object.entries(options)) {
-    if (value === undefined || (Number.isSafeInteger(value) && value >= least)) continue;
-    const expected = `a whole number of at least ${least}`;
+    if (value === undefined) continue;
+    if (Number.isInteger(value) && value >= least && value <= MAX_COUNT) continue;
+    const expected = `a whole number from ${least} to ${MAX_COUNT}`;
     throw new RangeError(`${name} must be ${expected}, not ${inspect(value)}`);
   }
 }

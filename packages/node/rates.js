@@ -16,8 +16,8 @@ const UNITS = [
   { word: 'year', symbol: 'y', seconds: 365 * DAY_S },
 ];
 const MAX_PERIOD_S = 400 * DAY_S;
-const IN_WORDS = /^(\d+)\s*(?:\/|per)\s*(\d*)\s*([a-z]{3,}?)s?$/i;
-const AS_IN_POLICY = /^(\d+|\d+(?:\.\d+)?[kMGT])r?\/(\d*)([a-z]{1,2})$/;
+const IN_WORDS = /^(\d{1,15})\s*(?:\/|per)\s*(\d*)\s*([a-z]{3,}?)s?$/i;
+const AS_IN_POLICY = /^(\d{1,15}|\d{1,6}(?:\.\d{1,3})?[kMGT])r?\/(\d*)([a-z]{1,2})$/;
 const MILLISECONDS = { word: 'millisecond', symbol: 'ms', seconds: 0.001 };
 
 /**

@@ -6,7 +6,7 @@ export interface TestLimits extends Disposable, AsyncDisposable {
 }
 
 export interface FreshOptions {
-  /** A policy file, in place of the Limiter's. */
+  /** The rules for a Client, or for a Limiter without a policy of its own. */
   policy?: string | URL;
 }
 

@@ -41,12 +41,16 @@ function freshLimits(options = {}) {
   const directory = mkdtempSync(path.join(tmpdir(), 'gabion-'));
   // The variables could join the test to a real cluster, or name a real state file.
   const variables = Object.entries(process.env).filter(([name]) => !name.startsWith('GABION_'));
-  const env = { ...Object.fromEntries(variables), STATE_DIRECTORY: directory };
+  const env = {
+    ...Object.fromEntries(variables),
+    STATE_DIRECTORY: directory,
+    GABION_STORAGE_STATE_FILE: 'off',
+  };
   /** @type {Map<string | undefined, Daemon>} */
   const daemons = new Map();
   /** @param {string | undefined} ownPolicy */
   const daemonFor = (ownPolicy) => {
-    const policy = statedPolicy ?? ownPolicy ?? shared.policy;
+    const policy = ownPolicy ?? statedPolicy ?? shared.policy;
     return daemons.getOrInsertComputed(policy, () => {
       const daemon = new Daemon(`test-${daemons.size + 1}`, env);
       daemon.configure(policy);
