@@ -4,7 +4,7 @@
 local NO_VERDICT = { [403] = true, [422] = true, [500] = true }
 -- The headers of gabiond's response that are not passed on.
 local OWN = { connection = true, ["content-length"] = true, date = true }
--- A member that takes longer gives no verdict.
+-- A member that takes longer gives no verdict. It is told so, and denies a queued request in time.
 local TIMEOUT_SECONDS = 1
 -- Per thread. With more, a burst keeps HAProxy too busy to finish its calls in time.
 local OPEN_CALLS_MAX = 32
@@ -72,6 +72,7 @@ local function describe(txn, names)
         "GET / HTTP/1.1",
         "host: gabiond",
         "connection: close",
+        "gabion-timeout-ms: " .. math.floor(TIMEOUT_SECONDS * 1000),
         "x-forwarded-for: " .. hops(txn),
         "x-forwarded-method: " .. txn.sf:method(),
         "x-forwarded-host: " .. txn.sf:req_fhdr("host"),

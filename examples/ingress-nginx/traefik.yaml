@@ -63,7 +63,7 @@ data:
         gabion:
           entryPoints: [gabion]
           rule: PathPrefix(`/`)
-          middlewares: [fail-open]
+          middlewares: [fail-open, gabion-timeout]
           service: relay
 
       middlewares:
@@ -82,6 +82,10 @@ data:
             # The headers in gabiond's forward_auth.headers. An empty list would send all.
             authRequestHeaders: [X-User]
             maxResponseBodySize: 65536
+        # The same as responseHeaderTimeout, so that gabiond denies a queued request in time.
+        gabion-timeout:
+          headers:
+            customRequestHeaders: {Gabion-Timeout-Ms: "1000"}
         # Admits the request if there is no verdict.
         fail-open:
           errors:

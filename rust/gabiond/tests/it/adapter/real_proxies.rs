@@ -339,6 +339,22 @@ fn requests_pass_while_gabiond_is_down(recipe: &Recipe) {
     site.assert_admits(2);
 }
 
+fn a_queued_request_is_denied_before_the_proxy_gives_up(recipe: &Recipe) {
+    let site = Site::edited(recipe, &|name, text| match name {
+        "gabiond.yaml" => from_guide("by: remote_address")
+            .replace("3r/y", "4r/h, burst: 1, queue: {size: 9, timeout: 1h}"),
+        _ => text,
+    });
+    assert_eq!(site.login(2), 200);
+    for headers in [
+        "",
+        "Gabion-Timeout-Ms: 9999999\r\n",
+        "Connection: Gabion-Timeout-Ms\r\n",
+    ] {
+        assert_eq!(site.request(2, "GET /", headers).status, 429, "{headers}");
+    }
+}
+
 fn an_untrusted_proxy_fails_open_and_is_reported(recipe: &Recipe) {
     let site = Site::patient(recipe);
     site.exhaust(2);
@@ -565,6 +581,7 @@ for_each_proxy!(
     a_client_cannot_choose_its_key_or_skip_a_rule,
     an_oversized_or_malformed_request_is_not_admitted,
     requests_pass_while_gabiond_is_down,
+    a_queued_request_is_denied_before_the_proxy_gives_up,
     an_untrusted_proxy_fails_open_and_is_reported,
     the_guide_s_first_configuration_limits_each_address,
     clients_behind_a_balancer_have_their_own_keys_and_cannot_choose_them

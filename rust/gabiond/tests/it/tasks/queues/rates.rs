@@ -305,6 +305,26 @@ async fn an_http_caller_that_gives_up_is_reported() {
     }
 }
 
+#[test]
+fn an_http_caller_that_states_its_timeout_is_denied_within_it() {
+    let slots =
+        "- {name: slots, domain: d, by: tenant, concurrency: 1, queue: {size: 9, timeout: 1h}}";
+    let member = Member::start(&format!("{}\n{slots}", config("burst: 1")));
+    assert_eq!(member.code("d api=v,tenant=a"), OK);
+    let for_rate = [
+        ("json", json_request("b", 1)),
+        ("forward_auth", forward_auth_request("b")),
+    ];
+    let for_slot = ("json", json_request("a", 1).replace("api", "app"));
+    for (port, request) in for_rate.into_iter().chain([for_slot]) {
+        let request = request.replacen("\r\n", "\r\nGabion-Timeout-Ms: 300\r\n", 1);
+        let mut connection = Connection::to(member.ports.get(port).unwrap()).unwrap();
+        connection.send_raw(&request).unwrap();
+        assert_eq!(connection.receive().unwrap().status, 429, "{request}");
+    }
+    member.log_line("queue_cut_short");
+}
+
 // spec: que-5
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_tenant_that_waits_for_its_own_limit_holds_up_no_other() {
