@@ -26,7 +26,7 @@ use super::keys::{plans_of, used};
 use crate::instance::Limit;
 use crate::keys::known::Listed;
 use crate::keys::quota::{Quota, limit_of};
-use crate::keys::target::{Counter, Target, borrowed, counted_by, is_banned};
+use crate::keys::target::{Counter, Target, borrowed, counted_by, is_banned, is_literal};
 use crate::reader::Reader;
 use crate::reply::{KeyUsage, UsagePage};
 use crate::service::query::Query;
@@ -291,7 +291,7 @@ pub(crate) fn page(
         (Some(name), None) => meters.of_lookup(name, &query, &mut body)?,
         (None, Some(_)) => meters.of_key(&query, &mut body)?,
         // A rule can have one counter for all requests.
-        (None, None) if query.one("literal")?.is_some() => meters.of_key(&query, &mut body)?,
+        (None, None) if is_literal(&query)? => meters.of_key(&query, &mut body)?,
         _ => return Err(query.error("either a key or a lookup is needed")),
     };
     if !is_csv {

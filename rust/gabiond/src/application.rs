@@ -124,19 +124,18 @@ impl Application {
         let _control = self.lock("control")?;
         let former_policy = self.policy();
         self.add_worker(worker)?;
-        if self.is_ready()? {
-            // After a deploy, the new workers' policy is in another folder.
-            if self.policy() != former_policy {
-                self.signal(Signal::HUP)?;
-            }
-            return Ok(());
+        // After a deploy, the new workers' policy is in another folder. gabiond is ready again once
+        // it has loaded that.
+        if self.is_ready()? && self.policy() != former_policy {
+            self.refuse_workers();
+            self.signal(Signal::USR1)?;
         }
-        // A gabiond may still be stopping, or one whose starter was killed may be starting.
+        // A gabiond may also be stopping, or one whose starter was killed may be starting.
         wait_until(|| Ok(!self.is_running()? || self.is_ready()?))?;
         if self.is_ready()? {
             return Ok(());
         }
-        let _ = fs::remove_file(self.file("ready")); // left by a crash
+        self.refuse_workers(); // a crash leaves the file `ready`
         let mut child = self.spawn()?;
         wait_until(|| match child.try_wait()? {
             Some(status) => Err(io::Error::other(format!(
@@ -169,7 +168,7 @@ impl Application {
             return Ok(());
         }
         if self.is_ready()? {
-            fs::remove_file(self.file("ready"))?;
+            self.refuse_workers();
             self.signal(Signal::TERM)?;
         }
         wait_until(|| Ok(!self.is_running()?))

@@ -1,8 +1,8 @@
 //! The limits that applications state in their code, as in `@limiter.limit("5/minute")`.
 //!
 //! An application *declares* them before its first check, and again when gabiond says that it lacks
-//! one. They join the configured rules at a reload, in a domain of their own, and stay until gabiond
-//! stops. A state file keeps the counts of a rule that is absent, so they need no file themselves.
+//! one. They join the configured rules at a reload, in a domain of their own, and stay until
+//! gabiond stops. A state file keeps the counts of an absent rule, so they need no file themselves.
 //!
 //! A declaration needs no token. Its caller can already spend and refund any quota, and it cannot
 //! affect a configured rule.

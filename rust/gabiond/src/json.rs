@@ -70,7 +70,9 @@ impl Endpoint {
 
     async fn answer(&self, caller: &Caller, head: &Parts, body: Incoming) -> Response {
         let path = head.uri.path();
-        let route = Route::of(path);
+        // With a query, these paths are the admin API's, and a command has come to the wrong port.
+        let is_command = head.uri.query().is_some() && matches!(path, "/usage" | "/reset");
+        let route = if is_command { None } else { Route::of(path) };
         let is_call = path == "/json" || route.is_some();
         // `NoDescriptors` covers every call without a valid request.
         let refuse = |status: StatusCode, why| {

@@ -1,8 +1,8 @@
 //! The calls of applications, which describe a request by flat attributes.
 //!
-//! `/check` decides a request, and `/finish` reports how it ended. `/usage` and `/reset` concern one
-//! key, and `/limits` [declares](crate::declared) the limits in an application's code. Each takes
-//! and returns JSON, over HTTP or as a line of an upgraded connection.
+//! `/check` decides a request, and `/finish` reports how it ended. `/usage` and `/reset` concern
+//! one key, and `/limits` [declares](crate::declared) the limits in an application's code. Each
+//! takes and returns JSON, over HTTP or as a line of an upgraded connection.
 //!
 //! A request may pass several limiters, each of which makes a call. gabiond keeps nothing between
 //! them, so a later call repeats the earlier calls in `after`, and `/finish` repeats its check.
@@ -17,13 +17,14 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use gabion_pipeline::Batch;
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{RuleTable, Scan};
 
 use crate::answer::Answer;
 use crate::declared::Declaration;
-use crate::http_port::deadline_after;
+use crate::http_port;
 use crate::leases::{self, RELEASE_KEY};
 use crate::member::Member;
 use crate::protocol::{Entry, RateLimitDescriptor, RateLimitRequest};
@@ -32,9 +33,6 @@ use body::{Check, Finish};
 pub(crate) use reply::{Details, Reply};
 use terms::Purpose;
 pub(crate) use terms::{ImpliedKeys, Terms};
-
-/// What a request is reported with if a later limiter has denied it.
-const UNSERVED_STATUS: u16 = 429;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
@@ -69,6 +67,7 @@ impl Route {
 }
 
 /// Answers the calls of one port.
+#[derive(Clone)]
 pub(crate) struct Requests {
     member: Arc<Member>,
 }
@@ -89,7 +88,7 @@ impl Requests {
         let member = &self.member;
         // The rare calls are boxed, so that the future of every check need not have room for them.
         let reply = match route {
-            Route::Check => self.check(body, span).await,
+            Route::Check => self.check(body, head, span).await,
             Route::Finish => Box::pin(self.finish(body)).await,
             Route::Usage => Box::pin(keys::usage(member, body)).await,
             Route::Reset => Box::pin(keys::reset(member, body, head)).await,
@@ -98,9 +97,17 @@ impl Requests {
         reply.unwrap_or_else(|refusal| refusal)
     }
 
-    async fn check(&self, body: &[u8], span: Option<traces::Call>) -> Result<Reply, Reply> {
+    async fn check(
+        &self,
+        body: &[u8],
+        head: &Parts,
+        span: Option<traces::Call>,
+    ) -> Result<Reply, Reply> {
         let check: Check = serde_json::from_slice(body)?;
-        let deadline = check.timeout_ms.and_then(deadline_after);
+        let deadline = match check.timeout_ms {
+            Some(timeout_ms) => http_port::deadline_after(timeout_ms),
+            None => http_port::deadline(&head.headers),
+        };
         let counts = check.counts;
         let (request, terms) = {
             let policy = self.member.limiter().policy();
@@ -136,33 +143,43 @@ impl Requests {
     }
 
     async fn finish(&self, body: &[u8]) -> Result<Reply, Reply> {
-        let mut finish: Finish = serde_json::from_slice(body)?;
-        if !finish.served {
-            finish.status = Some(UNSERVED_STATUS);
-        }
+        let finish = serde_json::from_slice(body)?;
+        to_its_end(self.clone().settle(finish)).await
+    }
+
+    async fn settle(self, finish: Finish) -> Result<Reply, Reply> {
         let domain = match &finish.check {
             Some(check) => check.domain.clone(),
             None => finish.domain,
         };
-        if let (Some(mut check), Some(status)) = (finish.check, finish.status) {
-            if !finish.served {
+        match (finish.check, finish.status) {
+            (Some(check), _) if !finish.served => {
                 self.charge(check.clone(), Purpose::Refund).await?;
+                self.charge(check, Purpose::Withdrawal).await?;
             }
-            check.cost = finish.cost.unwrap_or(check.cost);
-            self.charge(check, Purpose::Status(status)).await?;
+            (Some(mut check), Some(status)) => {
+                check.cost = finish.cost.unwrap_or(check.cost);
+                for attributes in &mut check.attributes.0 {
+                    attributes.update(&finish.attributes);
+                }
+                self.charge(check, Purpose::Status(status)).await?;
+            }
+            _ => {}
         }
         let Some(slot) = finish.slot else {
             return Ok(Reply::done());
         };
         let mut release = RateLimitDescriptor {
             entries: vec![entry(RELEASE_KEY, slot)],
-            hits_addend: Some(0),
             ..RateLimitDescriptor::default()
         };
         if finish.served {
             release.hits_addend = finish.cost;
             release.entries.extend(finish.status.map(status_entry));
             release.entries.extend(finish.attributes.0);
+        } else {
+            // A release without an upstream pays neither the estimate nor a price.
+            release.entries.push(entry(b"upstream", String::new()));
         }
         let request = crate::protocol::request(&domain, vec![release]);
         leases::take_back(self.member.limiter(), &request, None).await;
@@ -185,14 +202,30 @@ impl Requests {
 
     async fn declare(&self, body: &[u8]) -> Result<Reply, Reply> {
         let declaration: Declaration = serde_json::from_slice(body)?;
-        // A caller that leaves must not end the change halfway.
         let member = Arc::clone(&self.member);
-        let task = tokio::spawn(async move { declaration.apply(&member).await });
-        match task.await.unwrap_or_else(|error| Err(error.to_string())) {
-            Ok(()) => Ok(Reply::done()),
-            Err(error) => Err(Reply::error(StatusCode::CONFLICT, "refused", &error)),
-        }
+        to_its_end(async move {
+            match declaration.apply(&member).await {
+                Ok(()) => Ok(Reply::done()),
+                Err(error) => Err(Reply::error(StatusCode::CONFLICT, "refused", &error)),
+            }
+        })
+        .await
     }
+}
+
+/// Completes a change even if its caller leaves. The first step is taken at once, so that the calls
+/// of a connection have their effects in order.
+async fn to_its_end(
+    change: impl Future<Output = Result<Reply, Reply>> + Send + 'static,
+) -> Result<Reply, Reply> {
+    let mut change = Box::pin(change);
+    if let Some(reply) = change.as_mut().now_or_never() {
+        return reply;
+    }
+    tokio::spawn(change).await.unwrap_or_else(|error| {
+        let status = StatusCode::INTERNAL_SERVER_ERROR;
+        Err(Reply::error(status, "internal", &error.to_string()))
+    })
 }
 
 /// The rule with this name, or the reply that says that there is none.

@@ -241,7 +241,10 @@ async fn reason_to_stop(
     };
     let reason = tokio::select! {
         name = signals.next(reloads) => name,
-        () = application.serve_workers(member) => "no worker is left",
+        ended = application.serve_workers(member, reloads) => match ended {
+            Ok(()) => "no worker is left",
+            Err(_) => "no worker can join any more",
+        },
     };
     application.refuse_workers();
     reason

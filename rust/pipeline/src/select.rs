@@ -450,6 +450,12 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         checks.retain(|check| check.descriptor != descriptor || rules.contains(&check.rule));
     }
 
+    /// Removes the checks that would charge the request for its response.
+    pub fn drop_late_charges(&mut self) {
+        let checks = &mut self.selected.checks;
+        checks.retain(|check| check.counted != Counted::Late);
+    }
+
     /// Makes descriptors that describe one request count once on each counter, at the highest of
     /// their costs. The first `charged` descriptors have had their decision, so their checks are
     /// removed, and a later check of the same counter pays only what it costs more.
@@ -469,7 +475,13 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
                 continue;
             }
             if let Some(paid) = highest_costs.get(&counter) {
-                if check.counted != Counted::Now || check.holds() || check.hits <= *paid {
+                // A second hold could wait for the first. A check that cost nothing holds nothing.
+                let is_held = if check.holds() {
+                    *paid > 0
+                } else {
+                    check.counted == Counted::Read
+                };
+                if is_held || check.hits <= *paid {
                     continue;
                 }
                 check.hits -= paid;

@@ -105,6 +105,15 @@ fn entry_of(text: &[u8]) -> (Vec<u8>, Vec<u8>) {
     named.unwrap_or_else(|| (Vec::new(), text.to_vec()))
 }
 
+/// Reads the parameter `literal`; see [`Target::is_literal`].
+pub(crate) fn is_literal(query: &Query) -> Result<bool, Response> {
+    match query.one("literal")? {
+        None | Some("false") => Ok(false),
+        Some("true") => Ok(true),
+        Some(_) => Err(query.error("literal is true or false")),
+    }
+}
+
 pub(crate) fn borrowed(entries: &Descriptor) -> Vec<(&[u8], &[u8])> {
     entries.iter().map(|(k, v)| (&**k, &**v)).collect()
 }
@@ -117,7 +126,7 @@ impl<'a> Target<'a> {
         let domain = query.one("domain")?;
         let limiter = limiter.or(query.one("rule")?);
         let limiter = limiter.ok_or_else(|| query.error("which limiter?"))?;
-        let is_literal = query.one("literal")? == Some("true");
+        let is_literal = is_literal(query)?;
         let entries: Descriptor = match Vec::from_iter(query.all("entry"))[..] {
             [only @ [_, ..]] if !is_literal => vec![entry_of(only)],
             ref all => {
@@ -340,22 +349,11 @@ impl<'a> Target<'a> {
         limit: Limit<'i>,
         is_only: bool,
     ) -> Option<Counter<'i>> {
+        if self.is_literal {
+            return self.literal_counter(admin, limit);
+        }
         let (table, at) = limit.state.table?;
         let (hasher, in_driver) = admin.locate(limit.index)?;
-        if self.is_literal {
-            let keys = self.keys(admin, &limit, &hasher, &self.entries)?;
-            return Some(Counter {
-                text: text_of(admin, &limit, &self.entries),
-                limit,
-                table: (table, at),
-                hasher,
-                in_driver,
-                key: keys.key,
-                other: keys.other,
-                entries: self.entries.clone(),
-                is_listed: false,
-            });
-        }
         let (entries, text) = self.entries_for(limit.rule);
         let entries = self.counted_spelling(admin, &limit, &hasher, entries);
         let literal = self.keys(admin, &limit, &hasher, &entries);
@@ -403,6 +401,25 @@ impl<'a> Target<'a> {
             entries,
             text,
             is_listed,
+        })
+    }
+
+    /// The counter of a request whose attributes are the target's entries.
+    fn literal_counter<'i>(&self, admin: &'i dyn Admin, limit: Limit<'i>) -> Option<Counter<'i>> {
+        let table = limit.state.table?;
+        let (hasher, in_driver) = admin.locate(limit.index)?;
+        let entries = as_requested(admin.rules(), &limit, &self.entries)?;
+        let keys = self.keys(admin, &limit, &hasher, &entries)?;
+        Some(Counter {
+            text: text_of(admin, &limit, &entries),
+            limit,
+            table,
+            hasher,
+            in_driver,
+            key: keys.key,
+            other: keys.other,
+            entries: self.entries.clone(),
+            is_listed: false,
         })
     }
 
@@ -589,10 +606,22 @@ pub(crate) fn counted_by(
                 (!falls_back && !is_foreign).then(|| (name.clone(), value.clone()))
             })
             .collect();
-    if named.is_some() {
-        return named;
+    named.or_else(|| key_of_request(rules, index, &given))
+}
+
+/// The entries that a request with these attributes is counted by. A rule with `match: request`
+/// does not take each value as it is: it counts a path in its normal form.
+fn as_requested(rules: &RuleTable, limit: &Limit<'_>, given: &Descriptor) -> Option<Descriptor> {
+    match limit.rule {
+        Some(rule) if rule.matching == Matching::Request => {
+            key_of_request(rules, limit.index.try_into().ok()?, given)
+        }
+        _ => Some(given.clone()),
     }
-    with_given(rules, &borrowed(&given), |values| {
+}
+
+fn key_of_request(rules: &RuleTable, index: RuleIdx, given: &Descriptor) -> Option<Descriptor> {
+    with_given(rules, &borrowed(given), |values| {
         let entries = rules.counted_by(index, values)?;
         let owned = entries.iter().map(|(k, v)| (k.to_vec(), v.to_vec()));
         Some(owned.collect())

@@ -1,18 +1,20 @@
 //! Configures and runs the gabiond of an application.
 
 use std::fs::{self, File};
+use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use gabion_driver::StateFile;
 use gabion_support::state_directory;
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::Application;
 use crate::config::{Config, NO_RULES, Purpose, Variables};
 use crate::limits::READY_WAIT;
 use crate::member::Member;
-use crate::reload::Origin;
+use crate::reload::{Origin, Reloads};
 
 /// How often gabiond looks for workers that have ended without leaving.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
@@ -70,27 +72,38 @@ impl Application {
         crate::server::run(config, origin, Some(&ports_file)).map_err(|error| error.to_string())
     }
 
-    /// Lets workers in once the member is ready, and returns when none is left.
-    pub(crate) async fn serve_workers(&self, member: &Member) {
-        member.wait_until_ready(READY_WAIT).await;
-        if File::create(self.file("ready")).is_err() {
-            return;
-        }
+    /// Lets workers in once the member is ready, and returns when none is left. A worker with
+    /// another policy sends SIGUSR1, and waits to be let in again.
+    pub(crate) async fn serve_workers(&self, member: &Member, reloads: &Reloads) -> io::Result<()> {
+        let mut new_policies = signal(SignalKind::user_defined1())?;
         loop {
-            tokio::time::sleep(WATCH_INTERVAL).await;
-            // Whoever holds the lock is joining or leaving. Without the directory, nobody can.
-            let Ok(control) = File::create(self.file("control")) else {
-                return;
-            };
-            if control.try_lock().is_ok() && self.workers().is_empty() {
-                return self.refuse_workers();
+            member.wait_until_ready(READY_WAIT).await;
+            File::create(self.file("ready"))?;
+            tokio::select! {
+                ended = self.outlast_workers() => return ended,
+                _ = new_policies.recv() => {
+                    // A refusal is logged, and leaves the former policy in effect.
+                    let _ = reloads.ask_and_wait("a worker has another policy").await;
+                }
             }
         }
     }
 
-    /// Makes a worker that joins from now on wait for the next gabiond.
+    async fn outlast_workers(&self) -> io::Result<()> {
+        loop {
+            tokio::time::sleep(WATCH_INTERVAL).await;
+            // Whoever holds the lock is joining or leaving. Without the directory, nobody can.
+            let control = File::create(self.file("control"))?;
+            if control.try_lock().is_ok() && self.workers().is_empty() {
+                self.refuse_workers();
+                return Ok(());
+            }
+        }
+    }
+
+    /// Makes a worker that joins from now on wait, for this gabiond or the next.
     pub(crate) fn refuse_workers(&self) {
-        let _ = fs::remove_file(self.file("ready")); // the last worker may have removed it
+        let _ = fs::remove_file(self.file("ready")); // another process may have removed it
     }
 }
 

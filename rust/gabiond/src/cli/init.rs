@@ -10,15 +10,15 @@ const CONFIGURATION: &str = "\
 # A gabiond configuration. gabiond reloads the rules when this file changes.
 
 # json_bind has no password, so the listeners accept connections only from this machine.
-json_bind: 127.0.0.1:8080   # Your service asks POST /json whether to serve a request.
+json_bind: 127.0.0.1:8080   # Your service asks POST /check whether to serve a request.
 admin_bind: 127.0.0.1:9090  # The admin API, and the console at /ui/.
 envoy_bind: off             # The gRPC port for Envoy, such as 127.0.0.1:8081.
 
 # Every answer has the x-ratelimit-* headers, not only a denial.
 response_headers: always
 
-# Each user gets 100 requests a minute, and each address 600. A call names the domain `api`, and
-# gives a value for `user`, `address` or both.
+# Each user gets 100 requests a minute, and each address 600. A call gives the attribute `user`,
+# `address` or both.
 limits:
 - {name: per-user, by: user, rate: 100r/m}
 - {name: per-address, by: address, rate: 600r/m}
@@ -33,8 +33,7 @@ limits:
 #  static: [127.0.0.1:7946, 127.0.0.1:7947]
 ";
 
-const CALL: &str =
-    r#"{"domain": "api", "descriptors": [{"entries": [{"key": "user", "value": "alice"}]}]}"#;
+const CALL: &str = r#"{"attributes": {"user": "alice"}}"#;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Init {
@@ -74,7 +73,7 @@ impl Init {
              address.\n\n\
              1. Start gabiond:\n     gabiond {argument}\n\
              2. In another terminal, ask whether to serve a request (200 is yes, 429 is no):\n     \
-             curl -i http://127.0.0.1:8080/json -d '{CALL}'\n\
+             curl -i http://127.0.0.1:8080/check -d '{CALL}'\n\
              3. Print a link that opens the console:\n     gabiond console\n\
              4. Edit the rules, and check the file:\n     gabiond check {argument}\n"
         ))

@@ -102,7 +102,7 @@ enum Command {
     Demo,
     /// Write a first configuration; an existing file is never overwritten.
     ///
-    /// The configuration serves `/json` on 127.0.0.1:8080, and the console on 127.0.0.1:9090. Its
+    /// The configuration serves `/check` on 127.0.0.1:8080, and the console on 127.0.0.1:9090. Its
     /// domain `api` allows 100 requests a minute for each `user`, and 600 for each `address`.
     Init(init::Init),
     /// Validate a configuration without serving it.

@@ -24,6 +24,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 
 use super::{Bind, Tls, WARNING, located_name};
+use crate::declared::DOMAIN_PREFIX;
 
 /// The statuses by which gabiond or a proxy says that there is no verdict. `reject_status` must not
 /// be one of them, so that a proxy can tell a denial from a failure.
@@ -180,7 +181,9 @@ fn trusted_proxies(
 
 /// The domain of all calls, which may be omitted if the rules have only one.
 fn domain(map: &MapReader<'_, '_>, written: Option<&str>, rules: &[Rule]) -> String {
-    let names = Vec::from_iter(BTreeSet::from_iter(rules.iter().map(|rule| &*rule.domain)));
+    let mut names = Vec::from_iter(BTreeSet::from_iter(rules.iter().map(|rule| &*rule.domain)));
+    // An application's limits arrive later, and must not change what the configuration means.
+    names.retain(|name| !name.starts_with(DOMAIN_PREFIX));
     match (written, &names[..]) {
         (None, [_, _, ..]) => {
             let why = format!("this key is required; write one of: {}", names.join(", "));
@@ -212,8 +215,8 @@ fn unsupported(rules: &[&Rule]) -> impl Iterator<Item = String> {
             .queue
             .is_some_and(|queue| queue.timeout_ns >= RECIPE_TIMEOUT_NS)
         {
-            "makes the proxy wait in this rule's queue; the recipes wait for 1 s, so \
-             make sure that the proxy's timeout is above the queue's"
+            "makes the proxy wait in this rule's queue; the recipes have a request denied after \
+             1 s, so make sure that the proxy's timeout is above the queue's"
         } else {
             return None;
         };

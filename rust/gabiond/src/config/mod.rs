@@ -70,7 +70,7 @@ pub struct Config {
     pub envoy_bind: Option<Bind>,
     /// Where the admin server listens, if enabled.
     pub admin_bind: Option<Bind>,
-    /// Where `POST /json` is served, if enabled.
+    /// Where `POST /check` and `POST /json` are served, if enabled.
     pub json_bind: Option<Bind>,
     /// Limits and timeouts of the gRPC port.
     pub server: Server,

@@ -40,7 +40,6 @@ pub(super) fn config(
     let (mut policy, mut watched) = gabion::config::policy(map, base, problems);
     let settings = settings?;
     let member = member?;
-
     let binds = Binds::check(&settings, map, purpose, &mut notices);
     settings.check_ports(map);
     let directories = complete_policy(&mut policy, &settings, variables, problems, &mut notices);
@@ -52,7 +51,6 @@ pub(super) fn config(
         section.apply_derived_keys(&mut policy);
     }
     let rules = rule_table(map, &policy, problems);
-    // Warnings about rules that will not work as written in gabiond.
     notices.extend(rules.iter().flat_map(shortfalls::warnings));
     let forward_auth = forward_auth::check(
         map,

@@ -145,6 +145,9 @@ impl Calls<'_> {
         while let Some(length) = memchr::memchr(b'\n', &input[searched..]) {
             let line = input.split_to(searched + length + 1).freeze();
             searched = 0;
+            if line.len() > self.endpoint.body_bytes_max {
+                return Err(self.refuse(Cause::TooLarge, TOO_LARGE));
+            }
             if self.take_line(&line).is_none() {
                 return Err(self.refuse(Cause::NoDescriptors, "its line has no id and path"));
             }

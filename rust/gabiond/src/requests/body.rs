@@ -79,6 +79,15 @@ fn yes() -> bool {
 #[derive(Clone, Default)]
 pub(super) struct Attributes(pub(super) Vec<Entry>);
 
+impl Attributes {
+    /// Adds the `later` attributes, which replace those of the same names.
+    pub(super) fn update(&mut self, later: &Attributes) {
+        let is_replaced = |entry: &Entry| later.0.iter().any(|new| new.key == entry.key);
+        self.0.retain(|entry| !is_replaced(entry));
+        self.0.extend_from_slice(&later.0);
+    }
+}
+
 /// One object of attributes, or a list of them.
 #[derive(Clone)]
 pub(super) struct AttributeSets(pub(super) Vec<Attributes>);

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::body::Key;
 use super::{Reply, find_rule};
+use crate::forward_auth::select;
 use crate::member::Member;
 
 /// Needs no token, since a check tells its caller the same figures.
@@ -65,7 +66,16 @@ impl Key {
             let mut parts = rule.descriptors.iter();
             rule.matching == Matching::Request || parts.any(|part| part.key == name)
         };
-        for entry in self.attributes.0.iter().filter(|entry| is_read(&entry.key)) {
+        let all = &self.attributes.0;
+        // A check selects these attributes from the others, with the path in its normal form.
+        let mut subset = None;
+        let is_implied = rule.is_match_implied && rule.matching != Matching::Request;
+        if is_implied && rule.descriptors.len() < all.len() {
+            let keys = Vec::from_iter(rule.descriptors.iter().map(|part| part.key.clone()));
+            subset = select(all, &keys);
+        }
+        let entries = subset.as_ref().unwrap_or(all);
+        for entry in entries.iter().filter(|entry| is_read(&entry.key)) {
             let _ = write!(
                 query,
                 "&entry={}%3D{}",

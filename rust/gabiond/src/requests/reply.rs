@@ -16,7 +16,7 @@ use crate::protocol::{Code, HeaderValue};
 use crate::responder::Responder;
 
 /// The status with which nginx logs a request whose client has left.
-const CANCELLED: u16 = 499;
+pub(super) const CANCELLED: u16 = 499;
 
 /// The enforced rule that denied a request or has the least left, and its figures.
 #[derive(Serialize)]
@@ -206,7 +206,15 @@ impl Reply {
 
     /// The denial of a call for which its connection has no room.
     pub(crate) fn overload() -> Self {
-        Reply::of_answer(&crate::answer::uniform(Code::OverLimit, 0).into())
+        let status = StatusCode::TOO_MANY_REQUESTS;
+        // Without a wait, the caller would conclude that the call can never pass.
+        let verdict = json!({
+            "allowed": false,
+            "retry_after_ms": 1_000,
+            "headers": {"retry-after": "1"},
+            "denial": {"status": status.as_u16()},
+        });
+        Reply::new(status, &verdict)
     }
 }
 

@@ -8,10 +8,11 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use gabion::remote::{Attempt, Call, Caller, Descriptor, Outcome, Pending, Scope, Selection};
 use gabion_pipeline::{Entry, Summary};
-use gabion_rule::{Matching, Rule, RuleIdx, RuleTable};
+use gabion_rule::{Matching, Mode, Rule, RuleIdx, RuleTable};
 use smallvec::SmallVec;
 
 use super::body::Check;
+use super::reply::CANCELLED;
 use super::{Details, Reply, status_entry};
 use crate::answer::Answer;
 use crate::forward_auth::select;
@@ -48,14 +49,25 @@ pub(super) enum Purpose {
     Status(u16),
     /// The return of the quota that a request has used, although it was not served.
     Refund,
+    /// The end of an attempt that was not served, and that no rule with `charge` may count.
+    Withdrawal,
 }
 
 impl Purpose {
+    /// The status that makes the call a report.
+    fn status(self) -> Option<u16> {
+        match self {
+            Purpose::Decision | Purpose::Refund => None,
+            Purpose::Status(status) => Some(status),
+            Purpose::Withdrawal => Some(CANCELLED),
+        }
+    }
+
     /// Whether a rule takes part.
     fn includes(self, rule: &Rule) -> bool {
         match self {
             Purpose::Decision => true,
-            Purpose::Status(_) => rule.charge.is_some(),
+            Purpose::Status(_) | Purpose::Withdrawal => rule.charge.is_some(),
             Purpose::Refund => rule.charges_only_served() && rule.charge.is_none() && !rule.reserve,
         }
     }
@@ -78,6 +90,8 @@ struct NamedScope {
 pub(crate) struct Terms {
     purpose: Purpose,
     promises_status: bool,
+    /// Whether the check costs more than an earlier check of its request.
+    costs_more: bool,
     /// One for each descriptor.
     scopes: SmallVec<[NamedScope; 2]>,
 }
@@ -99,10 +113,12 @@ impl Check {
         let mut terms = Terms {
             purpose,
             promises_status: self.will_report,
+            costs_more: false,
             scopes: SmallVec::new(),
         };
         for earlier in std::mem::take(&mut self.after) {
             if earlier.domain == self.domain {
+                terms.costs_more |= earlier.cost < self.cost;
                 earlier.add_to(&mut request, &mut terms, implied_keys, true);
             }
         }
@@ -120,9 +136,9 @@ impl Check {
         let purpose = terms.purpose;
         let rules = self.rules.map(Arc::new);
         // A rule with `charge` never matches a descriptor whole, so a report needs no subsets.
-        let implied_keys = match purpose {
-            Purpose::Status(_) => None,
-            _ => implied_keys.0.get(&*self.domain),
+        let implied_keys = match purpose.status() {
+            Some(_) => None,
+            None => implied_keys.0.get(&*self.domain),
         };
         for attributes in self.attributes.0 {
             // The service denies a request with too many, so no more need to be built.
@@ -141,9 +157,7 @@ impl Check {
             let subsets = Vec::from_iter(subsets);
             // A request's own attribute of this name must not turn the request into a report.
             entries.retain(|entry| entry.key != STATUS);
-            if let Purpose::Status(status) = purpose {
-                entries.push(status_entry(status));
-            }
+            entries.extend(purpose.status().map(status_entry));
             for (position, entries) in [entries].into_iter().chain(subsets).enumerate() {
                 request.descriptors.push(RateLimitDescriptor {
                     entries,
@@ -187,6 +201,12 @@ impl Terms {
         let mut details = Details::of(responder, summary);
         // Its rules may all have counted the request in an earlier call.
         details.is_matched |= self.scopes.iter().any(|scope| scope.is_charged);
+        // A rule with `charge` that an earlier call has read gets the difference with the status.
+        if self.costs_more {
+            let mut rules = responder.rules.rules().iter();
+            details.awaits_status |=
+                rules.any(|rule| rule.charge.is_some() && rule.domain == request.domain);
+        }
         Answer {
             details: Some(Box::new(details)),
             ..responder.answer_with(response, summary)
@@ -221,6 +241,7 @@ impl Terms {
                 rules: self.rules_of(scope, &responder.rules, domain),
                 is_subset: scope.is_subset,
                 is_charged: scope.is_charged,
+                is_withdrawn: self.purpose == Purpose::Withdrawal,
             });
         }
         decide(&Call {
@@ -247,16 +268,14 @@ impl Terms {
     ) -> Option<SmallVec<[RuleIdx; 4]>> {
         let is_included = |index: &RuleIdx| {
             let rule = table.rule(*index);
-            rule.is_some_and(|rule| {
-                rule.mode != gabion_rule::Mode::Disabled && self.purpose.includes(rule)
-            })
+            rule.is_some_and(|rule| rule.mode != Mode::Disabled && self.purpose.includes(rule))
         };
+        let all = table.rules().iter().zip(0..=RuleIdx::MAX);
+        let in_domain = all.filter(|(rule, _)| rule.domain == domain);
         let Some(names) = &scope.rules else {
             if self.purpose == Purpose::Decision {
                 return None;
             }
-            let all = table.rules().iter().zip(0..=RuleIdx::MAX);
-            let in_domain = all.filter(|(rule, _)| rule.domain == domain);
             return Some(
                 in_domain
                     .map(|(_, index)| index)
@@ -265,6 +284,12 @@ impl Terms {
             );
         };
         let named = names.iter().filter_map(|name| table.by_name(domain, name));
-        Some(named.filter(is_included).collect())
+        let mut rules: SmallVec<_> = named.filter(is_included).collect();
+        // An exemption counts nothing, but shows that a rule has applied in place of those named.
+        if self.purpose == Purpose::Decision && table.any_aside() {
+            let exemptions = in_domain.filter(|(rule, _)| rule.mode == Mode::Unlimited);
+            rules.extend(exemptions.map(|(_, index)| index));
+        }
+        Some(rules)
     }
 }

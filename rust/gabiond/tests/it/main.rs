@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod adapter;
+mod applications;
 mod common;
 mod migrate;
 mod operate;

@@ -82,6 +82,9 @@ pub struct Scope {
     /// Whether an earlier call has counted it. Such descriptors come first, and are there so that
     /// the request is not counted twice.
     pub is_charged: bool,
+    /// Whether it reports a request that was never served. That ends the request's attempt, and
+    /// counts under no rule, whatever statuses the rule charges.
+    pub is_withdrawn: bool,
 }
 
 /// A request for one verdict. All of its descriptors are charged, or none.

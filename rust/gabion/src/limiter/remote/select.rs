@@ -152,6 +152,9 @@ impl<'s> Selecting<'s> {
             if let (true, Some(rules)) = (scope.is_subset, &scope.rules) {
                 selector.keep_only(rules);
             }
+            if scope.is_withdrawn {
+                selector.drop_late_charges();
+            }
             matched.any |= found.any;
             matched.untrusted_peer = matched.untrusted_peer.or(found.untrusted_peer);
         }

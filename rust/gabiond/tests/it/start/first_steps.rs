@@ -121,16 +121,17 @@ fn init_writes_a_configuration_that_checks_without_a_warning_and_limits() {
     command.envs(["GABION_JSON_BIND", "GABION_ADMIN_BIND"].map(|name| (name, "127.0.0.1:0")));
     let member = Member::spawn(command, folder);
     assert_eq!(member.ports.get("envoy"), None);
+    steps.assert_contains("8080/check -d");
     let call = steps.split('\'').nth(1).unwrap();
-    let (status, body) = http_post(member.ports.get("json").unwrap(), "/json", call);
+    let (status, body) = http_post(member.ports.get("json").unwrap(), "/check", call);
     assert_eq!(status, 200);
-    body.assert_contains(r#"{"key":"x-ratelimit-remaining","value":"99"}"#);
+    body.assert_contains(r#""x-ratelimit-remaining":"99""#);
 
-    let both = r#""bob"}, {"key": "address", "value": "192.0.2.1"}"#;
+    let both = r#""bob", "address": "192.0.2.1"}"#;
     let call = call.replace(r#""alice"}"#, both);
     assert!(call.contains("address"), "{call}");
-    let (_, body) = http_post(member.ports.get("json").unwrap(), "/json", &call);
-    body.assert_contains(r#"{"key":"x-ratelimit-remaining","value":"99"}"#);
+    let (_, body) = http_post(member.ports.get("json").unwrap(), "/check", &call);
+    body.assert_contains(r#""x-ratelimit-remaining":"99""#);
 }
 
 #[test]

@@ -360,8 +360,8 @@ impl World {
         ]
         .iter()
         .fold(path.to_owned(), |path, (from, to)| path.replace(from, to));
-        if path == "/json" {
-            return; // needs a body; the test of guides/services.md covers it
+        if ["/json", "/check", "/finish", "/limits"].contains(&&*path) {
+            return; // needs a body; `applications::reference` and the guides' tests cover these
         }
         let at = if path == "/healthcheck" {
             self.json
