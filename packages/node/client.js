@@ -125,6 +125,7 @@ class Client {
     const body = { ...check, timeout_ms: Number.isFinite(leftMs) ? leftMs : undefined };
     // Counting twice wastes a turn, whereas not counting would exceed the vendor's limit.
     const call = caller.callOf('/check', body, 'repeat', Math.min(caller.timeoutMs, leftMs));
+    call.isCutShort = leftMs < caller.timeoutMs;
     let verdict;
     try {
       verdict = /** @type {Verdict} */ (await caller.transport.send(call));

@@ -14,6 +14,7 @@ const { asFailure } = require('./errors.js');
  * @typedef {object} Terms
  * @property {Limits} [limits] The limits from code, if the call needs them.
  * @property {'repeat' | 'preview' | 'fail'} ifInDoubt What follows if it may have been counted.
+ * @property {boolean} [isCutShort] Whether its timeout is too short to judge gabiond by.
  * @property {boolean} [isPreview] Is set once it has been repeated without counting.
  */
 
@@ -68,14 +69,13 @@ class Transport {
   async #retry(call, first, failure) {
     const endpoints = this.#endpoints;
     const deadlineMs = performance.now() + call.timeoutMs;
-    // A call with a shorter timeout says too little about gabiond to affect the other calls.
-    const isTelling = call.timeoutMs >= this.#timeoutMs;
+    const isTelling = !call.isCutShort;
     let mayBeRestarting = false;
     for (let index = first; ; ) {
       const failed = endpoints[index];
       if (failure.kind === 'refused' || failure.kind === 'unstarted') throw failure;
       if (failure.kind === 'unreachable') mayBeRestarting ||= !failed.isDown;
-      else if (isTelling && failure !== failed.silence) failed.markSilent(failure, this.#timeoutMs);
+      else if (isTelling && failure !== failed.silence) failed.markSilent(failure, call.timeoutMs);
       if (failure.mayHaveCounted) prepareRepeat(call, failure);
       index = (index + 1) % endpoints.length;
       if (index === first) {
