@@ -17,7 +17,10 @@ class Handler(socketserver.BaseRequestHandler):
                 data = source.recv(65536)
                 if not data:
                     return
-                if source is gabiond:
+                if source is gabiond and relay.closes_at_next_answer:
+                    relay.closes_at_next_answer = False
+                    return
+                elif source is gabiond:
                     self.request.sendall(data)
                 elif relay.closes_at_next_call:
                     relay.closes_at_next_call = False
@@ -35,6 +38,7 @@ class Relay(socketserver.ThreadingTCPServer):
         self.url = f"http://127.0.0.1:{self.server_address[1]}"
         self.connections = 0
         self.closes_at_next_call = False
+        self.closes_at_next_answer = False
         self.is_silent = False
         threading.Thread(target=self.serve_forever, args=[0.01], daemon=True).start()
         site.callback(self.server_close)

@@ -15,6 +15,8 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
+# The suite `clients` names no program, so that the installed packages find their own.
+PROGRAM = os.environ.get("GABIOND") or str(Path(sys.executable).with_name("gabiond"))
 # Only a failing test waits this long.
 PATIENCE_S = 120
 
@@ -27,13 +29,21 @@ def wait_for(what, condition):
     return result
 
 
-def get(address, path="/", **headers):
+def get(address, path="/", method="GET", body=None, **headers):
     """The response, with its `text`. Write the header `x-user` as `x_user`."""
     with closing(http.client.HTTPConnection(address, timeout=PATIENCE_S)) as connection:
-        connection.request("GET", path, headers={k.replace("_", "-"): headers[k] for k in headers})
+        connection.request(method, path, body, {k.replace("_", "-"): headers[k] for k in headers})
         response = connection.getresponse()
         response.text = response.read().decode()
         return response
+
+
+def is_running(pid):
+    """A daemon's parent may be slow to collect it, so a zombie counts as ended."""
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+    except OSError:
+        return False
 
 
 def guide_block(guide, *marks):
@@ -47,6 +57,7 @@ class Process:
     def __init__(self, site, command, env, pass_fds=()):
         descriptor, self.log_path = tempfile.mkstemp(".log", dir=site.folder)
         inherited = {k: v for k, v in os.environ.items() if not k.startswith("GABION_")}
+        inherited["STATE_DIRECTORY"] = str(site.folder / "state")
         with open(descriptor, "wb") as log:
             self.child = subprocess.Popen(
                 command, cwd=site.folder, env=inherited | env, pass_fds=pass_fds,
@@ -69,7 +80,7 @@ class Process:
 class Gabiond(Process):
     def __init__(self, site, config, program=None, **env):
         ports_file = Path(tempfile.mkdtemp(dir=site.folder)) / "ports"
-        command = [program or os.environ["GABIOND"], config, "--ports-file", ports_file]
+        command = [program or PROGRAM, config, "--ports-file", ports_file]
         binds = {"GABION_JSON_BIND": "127.0.0.1:0", "GABION_ADMIN_BIND": "127.0.0.1:0"}
         self.state = {"STATE_DIRECTORY": str(ports_file.parent)}
         super().__init__(site, command, binds | self.state | env)
@@ -117,8 +128,8 @@ class App(Process):
             raise AssertionError(f"{self.child.args} did not answer:\n{self.log()}") from error
 
 
-def uvicorn(app, python=sys.executable):
-    return [python, "-m", "uvicorn", "--fd", "{fd}", "--no-access-log", app]
+def uvicorn(app, *options, python=sys.executable):
+    return [python, "-m", "uvicorn", "--fd", "{fd}", "--no-access-log", *options, app]
 
 
 def gunicorn(app, *options):
@@ -137,11 +148,26 @@ class Site(ExitStack):
         super().__init__()
         self.folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
 
+    def daemons(self):
+        """The process ids of the gabiond that applications in this folder have started."""
+        folders = [ready.parent for ready in self.folder.glob("state/apps/*/ready")]
+        return [json.loads((folder / "ports").read_text())["pid"] for folder in folders]
+
+    def gabiond(self, *arguments):
+        """The output of a command, as the applications' user would run it."""
+        env = os.environ | {"STATE_DIRECTORY": str(self.folder / "state")}
+        return subprocess.check_output([PROGRAM, *arguments], env=env, text=True)
+
     def with_sources(self):
         """Adds the test applications, the policy, the Node package and Express."""
         shutil.copytree(HERE / "apps", self.folder, dirs_exist_ok=True)
         modules = self.folder / "node_modules"
-        shutil.copytree(HERE.parent / "node", modules / "gabion")
+        installed = Path(os.environ["FRAMEWORKS"], "node_modules/gabion")
+        if installed.exists():
+            modules.mkdir()
+            (modules / "gabion").symlink_to(installed)
+        else:
+            shutil.copytree(HERE.parent / "node", modules / "gabion")
         for name in ("express", "express4"):
             (modules / name).symlink_to(Path(os.environ["FRAMEWORKS"], "node_modules", name))
         return self

@@ -5,12 +5,15 @@ import enum
 import json
 import logging
 import os
+import signal
 import socket
 import subprocess
 import sys
+import time
 import unittest
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from types import SimpleNamespace
 
 import gabion
@@ -18,6 +21,8 @@ from relay import Relay
 from servers import PATIENCE_S, Gabiond, Site, wait_for
 
 log = logging.getLogger("gabion")
+# The Node client's errors arrive as ValueError.
+REFUSALS = (gabion.GabionError, ValueError)
 
 
 def setUpModule():
@@ -30,12 +35,34 @@ def waiting():
     return gabiond.waiting("queued")
 
 
+def with_verdict(client, attributes):
+    decision = client.check(attributes)
+    return None if decision.error else decision
+
+
 class Awaited:
     """An AsyncClient with blocking methods."""
 
     def __init__(self, runner, client):
-        self.check = lambda *args, **options: runner.run(client.check(*args, **options))
-        self.finish = lambda *args, **options: runner.run(client.finish(*args, **options))
+        self.runner = runner
+        self.client = client
+
+    def __getattr__(self, name):
+        method = getattr(self.client, name)
+        return lambda *args, **options: self.runner.run(method(*args, **options))
+
+    def turn(self, *args, **options):
+        async def enter():
+            async with self.client.wait(*args, **options) as decision:
+                return decision
+
+        return self.runner.run(enter())
+
+
+class BlockingClient(gabion.Client):
+    def turn(self, *args, **options):
+        with self.wait(*args, **options) as decision:
+            return decision
 
 
 class NodeClient:
@@ -49,6 +76,10 @@ class NodeClient:
     def in_ms(options):
         if "timeout" in options:
             options["timeoutMs"] = options.pop("timeout") * 1000
+        if "on_error" in options:
+            options["onError"] = options.pop("on_error")
+        if "will_report" in options:
+            options["willReport"] = options.pop("will_report")
         return options
 
     def call(self, *call):
@@ -61,9 +92,21 @@ class NodeClient:
         return reply.get("result")
 
     def check(self, descriptors, **options):
-        fields = self.call("check", descriptors, self.in_ms(options))
-        unset = dict.fromkeys(["limit", "remaining", "slot", "error"])
+        return self.decision(self.call("check", descriptors, self.in_ms(options)))
+
+    def turn(self, descriptors, **options):
+        return self.decision(self.call("wait", descriptors, self.in_ms(options)))
+
+    @staticmethod
+    def decision(fields):
+        unset = dict.fromkeys(["rule", "limit", "remaining", "slot", "body", "error"])
         return SimpleNamespace(**unset | fields, retry_after=fields["retryAfterMs"] / 1000)
+
+    def usage(self, rule, attributes):
+        return SimpleNamespace(**self.call("usage", rule, attributes))
+
+    def reset(self, rule, attributes):
+        return self.call("reset", rule, attributes)
 
     def finish(self, decision, **outcome):
         self.call("finish", decision.index, outcome)
@@ -87,7 +130,7 @@ class Contract:
         self.assertEqual((first.allowed, first.limit, first.remaining), (True, 6, 1))
         self.assertEqual((first.retry_after, first.error, first.slot), (0, None, None))
         self.assertEqual({name[:12] for name in first.headers}, {"x-ratelimit-"})
-        self.assertFalse(denial.allowed)
+        self.assertEqual((denial.allowed, denial.rule, denial.status), (False, "per-user", 429))
         self.assertAlmostEqual(denial.retry_after, 86_400, delta=PATIENCE_S)
         self.assertAlmostEqual(int(denial.headers["retry-after"]), denial.retry_after, delta=1)
 
@@ -188,14 +231,97 @@ class Contract:
             released.result()
         self.assertEqual((turn.allowed, turn.error, bool(turn.slot)), (True, None, True))
 
-    def test_it_keeps_its_connection_and_replaces_one_that_is_closed(self):
+    def test_a_call_whose_turn_does_not_come_by_its_timeout_is_denied(self):
+        self.assertTrue(self.client().check({"paced": self.name}).allowed)
+        denial = self.client().check({"paced": self.name}, timeout=60)
+        self.assertEqual((denial.allowed, denial.error, denial.rule), (False, None, "paced"))
+
+    def test_only_the_named_rules_count(self):
+        client = self.client()
+        both = {"user": self.name, "address": self.name}
+        self.assertEqual(client.check(both, rules=["per-address"]).remaining, 8)
+        self.assertEqual(client.check(both).remaining, 5)
+
+    def test_usage_counts_nothing_and_a_reset_needs_the_token(self):
+        client = self.client()
+        key = {"user": self.name}
+        client.check(key, cost=2)
+        for _ in range(2):
+            usage = client.usage("per-user", key)
+            self.assertEqual((usage.used, usage.limit, usage.remaining), (2, 6, 4))
+        with self.assertRaisesRegex(REFUSALS, "token"):
+            client.reset("per-user", key)
+        with self.assertRaisesRegex(REFUSALS, "did you mean per-user"):
+            client.usage("per-usr", key)
+        token = Path(gabiond.state["STATE_DIRECTORY"], "admin-token").read_text().strip()
+        self.assertTrue(self.client(token=token).reset("per-user", key))
+        self.assertEqual(client.check(key).remaining, 5)
+
+    def test_wait_returns_each_turn_and_never_admits_without_a_verdict(self):
+        client = self.client()
+        for _ in range(3):
+            self.assertEqual(client.turn({"spaced": self.name}).rule, "spaced")
+        with self.assertRaises(REFUSALS):
+            client.turn({"user": self.name}, cost=7)
+        with self.assertRaises(REFUSALS):
+            client.turn({"usr": self.name})
+        with self.assertRaises(REFUSALS), self.assertLogs(log):
+            self.client(self.unused_url(), timeout=0.05).turn({"user": self.name}, timeout=0.1)
+
+    def test_it_keeps_its_connection(self):
         relay = Relay(self.site, gabiond)
         client = self.client(relay.url)
         self.assertEqual([client.check({"user": self.name}).remaining for _ in "123"], [5, 4, 3])
         self.assertEqual(relay.connections, 1)
+
+    def test_a_call_whose_answer_is_lost_gets_a_verdict_and_counts_once(self):
+        relay = Relay(self.site, gabiond)
+        client = self.client(relay.url)
+        client.check({"user": self.name})
+        relay.closes_at_next_answer = True
+        self.assertIsNone(client.check({"user": self.name}).error)
+        self.assertEqual(client.check({"user": self.name}).remaining, 3)
         relay.closes_at_next_call = True
-        self.assertEqual(client.check({"user": self.name}).remaining, 2)
-        self.assertEqual(relay.connections, 2)
+        self.assertFalse(client.check({"user": self.name}, cost=4).allowed)
+
+    def test_it_counts_at_the_next_url_when_a_gabiond_has_stopped(self):
+        first = Gabiond(self.site, "gabiond.yaml")
+        client = self.client([self.unused_url(), first.url, gabiond.url])
+        client.check({"user": self.name}, cost=3)
+        first.stop()
+        self.assertEqual([client.check({"user": self.name}).remaining for _ in "12"], [5, 4])
+
+    def test_a_call_during_a_restart_waits_for_the_new_gabiond(self):
+        url = f"unix:{self.site.folder}/json.sock"
+        client = self.client(url)
+        with ThreadPoolExecutor() as threads:
+            started = threads.submit(Gabiond, self.site, "gabiond.yaml", GABION_JSON_BIND=url)
+            self.assertEqual(client.check({"user": self.name}).remaining, 5)
+            started.result()
+
+    def test_it_asks_a_silent_gabiond_no_more_until_that_answers_again(self):
+        member = Gabiond(self.site, "gabiond.yaml")
+        client = self.client(member.url)
+        client.check({"user": self.name})
+        member.pause()
+        with self.assertLogs(log):
+            self.assertIn("timed out", client.check({"user": "other"}, timeout=0.05).error)
+            # This would otherwise wait for the client's own timeout, and gabiond would count it.
+            self.assertIn("timed out", client.check({"user": self.name}).error)
+            member.child.send_signal(signal.SIGCONT)
+            decision = wait_for("a verdict", lambda: with_verdict(client, {"user": self.name}))
+        self.assertEqual(decision.remaining, 4)
+
+    def unused_url(self):
+        unused = self.enterContext(socket.socket())
+        unused.bind(("127.0.0.1", 0))
+        return f"http://127.0.0.1:{unused.getsockname()[1]}"
+
+    def test_it_can_deny_while_gabiond_is_down(self):
+        client = self.client(self.unused_url(), timeout=0.05, on_error="deny")
+        with self.assertLogs(log):
+            denial = client.check({"user": self.name})
+        self.assertEqual((denial.allowed, denial.status, bool(denial.error)), (False, 503, True))
 
     def test_the_first_call_after_a_restart_gets_a_verdict_on_a_unix_socket(self):
         url = f"unix:{self.site.folder}/json.sock"
@@ -218,10 +344,8 @@ class Contract:
         self.assertTrue(all(record.created - first.created > 9 for record in later), logs.output)
 
     def test_it_admits_while_gabiond_is_down(self):
-        unused = self.enterContext(socket.socket())
-        unused.bind(("127.0.0.1", 0))
-        url = f"http://127.0.0.1:{unused.getsockname()[1]}"
-        self.assert_admits_and_warns_once(self.client(url), f"no verdict from {url}")
+        url = self.unused_url()
+        self.assert_admits_and_warns_once(self.client(url, timeout=0.05), f"no verdict from {url}")
 
     def test_it_admits_while_gabiond_is_slow(self):
         relay = Relay(self.site, gabiond)
@@ -240,17 +364,17 @@ class Contract:
 
 
 class Imports(unittest.TestCase):
-    def test_the_blocking_client_does_not_load_aiohttp(self):
-        script = "import sys, gabion.wsgi; gabion.Client(); assert 'aiohttp' not in sys.modules"
+    def test_the_blocking_client_does_not_load_asyncio(self):
+        script = "import sys, gabion.wsgi; gabion.Client(); assert 'asyncio' not in sys.modules"
         subprocess.run([sys.executable, "-c", script], check=True)
 
 
 class Blocking(Contract, unittest.TestCase):
     def create(self, **options):
-        return self.enterContext(gabion.Client(**options))
+        return self.enterContext(BlockingClient(**options))
 
     def test_a_timeout_that_is_not_a_number_raises_an_error(self):
-        for timeout in (None, "5"):
+        for timeout in (float("inf"), "5"):
             with self.assertRaisesRegex(ValueError, "a timeout must be"):
                 self.client(timeout=timeout)
 
@@ -286,9 +410,25 @@ class Async(Contract, unittest.TestCase):
         left = [asyncio.run(client.check({"user": self.name})).remaining for _ in range(2)]
         self.assertEqual(left, [5, 4])
 
-    def test_waiters_do_not_use_up_its_connections(self):
+    def test_a_busy_event_loop_is_no_timeout(self):
+        async def ask_while_busy():
+            client = gabion.AsyncClient(gabiond.url, timeout=0.001)
+            call = asyncio.create_task(client.check({"user": self.name}, rules=["per-user"]))
+            while not call.done():
+                await asyncio.sleep(0)
+                # The loop is blocked for a whole call of another client, which gabiond answers.
+                other.check({"bench": "all"})
+                time.sleep(0.01)
+            return call.result()
+
+        other = self.enterContext(gabion.Client(gabiond.url, timeout=PATIENCE_S))
+        self.assertEqual(asyncio.run(ask_while_busy()).remaining, 5)
+
+    def test_waiters_share_its_connection_and_hold_up_no_other_call(self):
+        relay = Relay(self.site, gabiond)
+
         async def crowd():
-            async with gabion.AsyncClient(gabiond.url, timeout=PATIENCE_S) as client:
+            async with gabion.AsyncClient(relay.url, timeout=PATIENCE_S) as client:
                 await client.check({"vendor": self.name})
                 calls = [client.check({"vendor": self.name}) for _ in range(120)]
                 waiters = asyncio.gather(*calls)
@@ -299,6 +439,7 @@ class Async(Contract, unittest.TestCase):
 
         asyncio.run(crowd())
         wait_for("the waiters to leave", lambda: waiting() == 0)
+        self.assertEqual(relay.connections, 1)
 
 
 class Node(Contract, unittest.TestCase):

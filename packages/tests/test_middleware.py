@@ -90,6 +90,11 @@ class Contract:
                 self.assertEqual(response.status, status)
                 self.wait_for_slot("/job", x_user=job)
 
+    def test_the_package_s_own_call_is_refused_without_a_call(self):
+        upgrade = {"connection": "upgrade", "upgrade": "gabion"}
+        self.assertEqual(self.statuses(2, "/gabion-calls", x_user=self.name, **upgrade), [421] * 2)
+        self.assertEqual(self.apps[0].get("/remaining", x_user=self.name).text, "5")
+
     def test_an_invalid_cost_does_not_reach_the_handler(self):
         self.assertEqual(self.statuses(2, x_user=self.name, x_cost="-1"), [500] * 2)
 

@@ -12,6 +12,8 @@ limits:
 - {name: tokens, domain: api, descriptors: [{key: model}], rate: 1r/d, burst: 100, reserve: true}
 - {name: trial, domain: api, descriptors: [{key: trial}], rate: 1r/d, mode: dry_run}
 - {name: roomy, domain: api, descriptors: [{key: bench}], rate: 1000000r/s}
+- {name: spaced, by: spaced, rate: 20r/s, burst: 1}
+- {name: paced, by: paced, rate: 6r/h, burst: 1, queue: {size: 10, timeout: 1h}}
 - name: queued
   domain: api
   descriptors: [{key: vendor}]

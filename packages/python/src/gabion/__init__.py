@@ -1,11 +1,14 @@
-"""Clients for gabiond's JSON endpoint. The middleware is in `asgi`, `wsgi` and `fastapi`."""
+"""Rate limits that all processes of a service share.
 
-from ._client import Client
-from ._protocol import MISSING, Decision, Descriptor, Descriptors
+The frameworks' own `Limiter` classes are in `fastapi`, `flask` and `django`, middleware for any
+application is in `asgi` and `wsgi`, and `testing` gives each test fresh counts.
+"""
+
+from ._client import AsyncClient, Client
+from ._decision import Decision, GabionError, Usage
+from ._limiter import Limiter
 from ._request import Request, by_address
-
-# A process that uses only the blocking client is spared the time and memory to load aiohttp.
-lazy from ._async_client import AsyncClient
+from ._values import MISSING, Descriptor, Descriptors
 
 __all__ = [
     "MISSING",
@@ -14,6 +17,9 @@ __all__ = [
     "Decision",
     "Descriptor",
     "Descriptors",
+    "GabionError",
+    "Limiter",
     "Request",
+    "Usage",
     "by_address",
 ]

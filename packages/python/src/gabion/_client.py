@@ -1,66 +1,76 @@
-"""The blocking client, on urllib3."""
+"""The two clients, which differ only in how they wait."""
 
-import os
-import socket
-import time
-from contextlib import suppress
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from typing import Self
 
-import urllib3
-from urllib3.connection import HTTPConnection
-from urllib3.exceptions import HTTPError, ProtocolError
+from ._blocking import BlockingLink, run
+from ._caller import Caller, OnError
+from ._decision import Decision, Usage
+from ._lines import Link
+from ._service import Service, Urls, token_of, urls_of
+from ._values import Descriptor
 
-from ._base import BaseClient
-from ._protocol import (
-    Decision,
-    Descriptor,
-    Descriptors,
-    Json,
-    Reply,
-    answer_of,
-    check_call,
-    finish_call,
-)
+# A process that uses only the blocking client is spared the time and memory to load asyncio.
+lazy from ._asyncio import AsyncLink
 
-# Further calls open a connection of their own instead of waiting.
-MAX_IDLE_CONNECTIONS = 256
-FAILURES = (HTTPError, OSError, ValueError)
+DEFAULT_URL = "http://127.0.0.1:8080"
 
 
-def unix_pool(path: str) -> urllib3.HTTPConnectionPool:
-    class Connection(HTTPConnection):
-        def connect(self) -> None:
-            self.sock = socket.socket(socket.AF_UNIX)
-            self.sock.settimeout(self.timeout if isinstance(self.timeout, int | float) else None)
-            self.sock.connect(path)
+class BaseClient:
+    def __init__(
+        self,
+        url: Urls = None,
+        *,
+        domain: str = "api",
+        timeout: float | None = None,
+        on_error: OnError = "allow",
+        token: str | None = None,
+    ) -> None:
+        """`url` is gabiond's `json_bind`, as `http://HOST:PORT` or `unix:PATH`, or a list of those.
 
-    class Pool(urllib3.HTTPConnectionPool):
-        ConnectionCls = Connection
+        It defaults to $GABIOND_URL, and then to the address that `gabiond init` writes. If gabiond
+        is silent for `timeout` seconds, by default 1, `on_error` decides the request. A stated
+        timeout also ends a wait in a queue, with a denial. Only `reset` needs the admin `token`.
+        """
+        service = Service(urls_of(url) or [DEFAULT_URL], token_of(token))
+        self._caller = Caller(service, self._link(), domain, timeout, on_error)
 
-    return Pool("localhost", maxsize=MAX_IDLE_CONNECTIONS)
+    @classmethod
+    def _of(cls, service: Service, domain: str, timeout: float | None, on_error: OnError) -> Self:
+        client = cls.__new__(cls)
+        client._caller = Caller(service, cls._link(), domain, timeout, on_error)
+        return client
+
+    @staticmethod
+    def _link() -> Link:
+        raise NotImplementedError
 
 
 class Client(BaseClient):
-    """Asks gabiond over kept connections. Threads can share a client, and it survives a fork."""
+    """Asks gabiond over kept connections. Threads can share a client, and it survives a fork.
 
-    _pool: urllib3.HTTPConnectionPool | None = None
-    _pool_pid = 0
+    Where a method takes attributes, a Limiter's client also takes the key of a limit from code.
+    """
+
+    _link = staticmethod(BlockingLink)
 
     def check(
-        self, descriptors: Descriptors, *, cost: float = 1, timeout: float | None = None
+        self,
+        descriptors: object,
+        *,
+        cost: float = 1,
+        timeout: float | None = None,
+        rules: Sequence[str] | None = None,
+        will_report: bool = False,
     ) -> Decision:
-        """Charges a request, unless a rule denies it. Allows it if gabiond gives no verdict.
+        """Charges a request, unless a rule denies it. `rules` names the only rules to apply.
 
-        To wait in a rule's queue, pass a `timeout` above the queue's.
+        `will_report` promises to pass the status to `finish`. A rule with `charge` can then hold
+        the attempt, so that parallel attempts do not exceed its limit.
         """
-        call = check_call(descriptors, cost)
-        timeout = self._checked(timeout)
-        if not call:
-            return Decision(allowed=True)
-        try:
-            return self._decide(self._post(call, timeout), call)
-        except FAILURES as error:
-            return self._fail_open(error)
+        question, attributes = self._caller.address(descriptors, rules, will_report=will_report)
+        return run(self._caller.check(question, attributes, cost, timeout))
 
     def finish(
         self,
@@ -70,25 +80,44 @@ class Client(BaseClient):
         status: int | None = None,
         attributes: Descriptor | None = None,
     ) -> None:
-        """Ends an allowed request, and releases its slot. Only the first call has an effect.
+        """Ends an allowed request, and releases its slot. Nothing is reported twice.
 
         `cost` replaces the estimate of a rule with `reserve`, `status` is for a rule with
         `charge`, and `attributes` are for a rule with a price.
         """
-        call = finish_call(decision, cost, status, attributes)
-        if not call:
-            return
+        run(self._caller.finish(decision, cost=cost, status=status, attributes=attributes))
+
+    def usage(self, rule: str, attributes: object) -> Usage:
+        """What a key has used under a rule. It counts nothing, and raises a GabionError."""
+        return run(self._caller.usage(rule, attributes))
+
+    def reset(self, rule: str, attributes: object) -> bool:
+        """Clears a key's count, and returns whether it had one. It raises a GabionError."""
+        return run(self._caller.reset(rule, attributes))
+
+    @contextmanager
+    def wait(
+        self,
+        attributes: object,
+        *,
+        cost: float = 1,
+        rules: Sequence[str] | None = None,
+        timeout: float | None = None,
+    ) -> Iterator[Decision]:
+        """Enters the block when it is the call's turn, and never without a verdict.
+
+        Raises a GabionError if the turn cannot come, or has not come within `timeout` seconds.
+        """
+        decision = run(self._caller.wait(attributes, cost, rules, timeout))
         try:
-            answer_of(self._post(call, self.timeout))
-        except FAILURES as error:
-            self._log_unfinished(error)
+            yield decision
+        finally:
+            self.finish(decision)
 
     def close(self) -> None:
         """Closes the kept connections. A later call opens a new connection."""
-        pool = self._pool
-        self._pool = None
-        if pool:
-            pool.close()
+        for endpoint in self._caller.service.endpoints():
+            endpoint.pool.close_idle()
 
     def __enter__(self) -> Self:
         return self
@@ -96,33 +125,69 @@ class Client(BaseClient):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _own_pool(self) -> urllib3.HTTPConnectionPool:
-        pool = self._pool
-        # Processes that shared a connection after a fork would read each other's verdicts.
-        if pool is None or self._pool_pid != os.getpid():
-            if self._socket_path:
-                pool = unix_pool(self._socket_path)
-            else:
-                pool = urllib3.connection_from_url(self.url, maxsize=MAX_IDLE_CONNECTIONS)
-            self._pool = pool
-            self._pool_pid = os.getpid()
-        return pool
 
-    def _post(self, call: list[Json], timeout: float) -> Reply:
-        deadline = time.monotonic() + timeout
-        body = self._body(call)
-        # gabiond may have closed a kept connection just as the call was sent.
-        with suppress(ProtocolError):
-            return self._post_once(body, timeout)
-        return self._post_once(body, max(deadline - time.monotonic(), 0.001))
+class AsyncClient(BaseClient):
+    """Like `Client`, for asyncio. It can be created before the event loop, or before a fork."""
 
-    def _post_once(self, body: bytes, timeout: float) -> Reply:
-        response = self._own_pool().urlopen(
-            "POST",
-            self._endpoint.path,
-            body,
-            retries=False,
-            redirect=False,
-            timeout=urllib3.Timeout(total=timeout),
-        )
-        return Reply(response.status, response.headers, response.data)
+    @staticmethod
+    def _link() -> Link:
+        return AsyncLink()
+
+    async def check(
+        self,
+        descriptors: object,
+        *,
+        cost: float = 1,
+        timeout: float | None = None,
+        rules: Sequence[str] | None = None,
+        will_report: bool = False,
+    ) -> Decision:
+        """See `Client.check`."""
+        question, attributes = self._caller.address(descriptors, rules, will_report=will_report)
+        return await self._caller.check(question, attributes, cost, timeout)
+
+    async def finish(
+        self,
+        decision: Decision,
+        *,
+        cost: float | None = None,
+        status: int | None = None,
+        attributes: Descriptor | None = None,
+    ) -> None:
+        """See `Client.finish`."""
+        await self._caller.finish(decision, cost=cost, status=status, attributes=attributes)
+
+    async def usage(self, rule: str, attributes: object) -> Usage:
+        """See `Client.usage`."""
+        return await self._caller.usage(rule, attributes)
+
+    async def reset(self, rule: str, attributes: object) -> bool:
+        """See `Client.reset`."""
+        return await self._caller.reset(rule, attributes)
+
+    @asynccontextmanager
+    async def wait(
+        self,
+        attributes: object,
+        *,
+        cost: float = 1,
+        rules: Sequence[str] | None = None,
+        timeout: float | None = None,
+    ) -> AsyncIterator[Decision]:
+        """See `Client.wait`."""
+        decision = await self._caller.wait(attributes, cost, rules, timeout)
+        try:
+            yield decision
+        finally:
+            await self.finish(decision)
+
+    async def close(self) -> None:
+        """Closes the connections of the running event loop, once their calls have their answers."""
+        for endpoint in self._caller.service.endpoints():
+            await AsyncLink().close(endpoint)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

@@ -1,88 +1,181 @@
-"""WSGI middleware, for Flask, Django and others."""
+"""WSGI middleware, for any WSGI application."""
 
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from http import HTTPStatus
+from typing import Any, overload
 from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
 
-from urllib3 import HTTPHeaderDict
-
+from ._blocking import run
+from ._caller import Question
 from ._client import Client
-from ._protocol import Descriptors
-from ._request import DENIAL_BODY, Request, by_address, denial_headers, plain_address
+from ._limit import Cost, Key, Limit, OnDenied
+from ._request import OWN_CALL_BODY, OWN_CALL_STATUS, Request
+from ._visit import VISIT, Visit
 
 __all__ = ["RateLimitMiddleware"]
+
+UNPREFIXED = ("CONTENT_TYPE", "CONTENT_LENGTH")
 
 
 class RateLimitMiddleware:
     """Answers 429 to the requests that gabiond denies, and adds its headers to the others.
 
-    The application finds the decision in `environ["gabion"]`. A slot is released after the body.
+    The application finds the decision in `environ["gabion"]`. The middleware reports the response's
+    status, and releases a slot with the end of the body. `on_denied` may return a WSGI response.
     """
 
     def __init__(
         self,
         app: WSGIApplication,
         *,
-        key: Callable[[Request], Descriptors] = by_address,
-        cost: Callable[[Request], float] = lambda _: 1,
+        key: Key | None = None,
+        cost: Cost = 1,
         client: Client | None = None,
+        rules: Sequence[str] | None = None,
+        on_denied: OnDenied | None = None,
     ) -> None:
+        if not isinstance(client, Client | None):
+            raise TypeError("this limiter needs a Client, and not an AsyncClient")
         self.app = app
-        self.key = key
-        self.cost = cost
-        self.client = client or Client()
+        caller = (client or Client())._caller
+        question = Question(caller.domain, rules, will_report=True)
+        self._limit = Limit(caller, question, key, cost, on_denied)
 
     def __call__(self, environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:
-        request = _request_of(environ)
-        decision = self.client.check(self.key(request), cost=self.cost(request))
-        if not decision.allowed:
-            start_response("429 Too Many Requests", list(denial_headers(decision).items()))
-            return [] if request.method == "HEAD" else [DENIAL_BODY]
+        return see_through(self._limited, environ, start_response)
 
-        def start_with_headers(
-            status: str, own: list[tuple[str, str]], exc_info: Any = None
-        ) -> Callable[[bytes], object]:
-            # A limit nearer to the route has set its own headers, perhaps for a denial.
-            taken = {name.lower() for name, _ in own}
-            added = [pair for pair in decision.headers.items() if pair[0] not in taken]
-            return start_response(status, own + added, exc_info)
-
-        environ["gabion"] = decision
-        try:
-            body = self.app(environ, start_with_headers)
-        except BaseException:
-            self.client.finish(decision)
-            raise
-        # Wrapping a body keeps the server from using sendfile, so only a slot is worth it.
-        return _Closing(body, lambda: self.client.finish(decision)) if decision.slot else body
+    def _limited(self, environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:
+        request = WsgiRequest(environ)
+        decision = run(self._limit.check(request, environ[VISIT]))
+        if decision.allowed:
+            return self.app(environ, start_response)
+        response: WSGIApplication | None = run(self._limit.own_response(request, decision))
+        if response is not None:
+            return response(environ, start_response)
+        return answer(environ, start_response, decision.status, *decision._denial())
 
 
-class _Closing:
-    """A body that calls a function when the server closes it, even if it was never read."""
+def answer(
+    environ: WSGIEnvironment, start: StartResponse, status: int, content_type: str, body: bytes
+) -> list[bytes]:
+    headers = [("content-type", content_type), ("content-length", str(len(body)))]
+    start(f"{status} {HTTPStatus(status).phrase}", headers)
+    return [] if environ["REQUEST_METHOD"] == "HEAD" else [body]
 
-    def __init__(self, body: Iterable[bytes], on_close: Callable[[], None]) -> None:
+
+def see_through(
+    app: WSGIApplication, environ: WSGIEnvironment, start_response: StartResponse
+) -> Iterable[bytes]:
+    """Runs `app`, whose limits add their decisions to the request's `Visit`."""
+    if VISIT in environ:
+        return app(environ, start_response)
+    if "HTTP_UPGRADE" in environ and WsgiRequest(environ)._is_own_call():
+        return answer(environ, start_response, OWN_CALL_STATUS, "text/plain", OWN_CALL_BODY)
+    visit = environ[VISIT] = Visit()
+    own_headers: list[tuple[str, str]] = []
+
+    def start_through(
+        status: str, headers: list[tuple[str, str]], exc_info: Any = None
+    ) -> Callable[[bytes], object]:
+        nonlocal own_headers
+        own_headers = headers
+        if visit.is_open:
+            run(visit.respond(int(status[:3])))
+        if visit.shown is not None:
+            taken = {name.lower() for name, _ in headers}
+            added = [pair for pair in visit.shown.headers.items() if pair[0] not in taken]
+            headers = headers + added
+        return start_response(status, headers, exc_info)
+
+    try:
+        body = app(environ, start_through)
+    except BaseException:
+        run(visit.end())
+        raise
+    # Wrapping a body keeps the server from using sendfile, so only a slot is worth it.
+    if visit.is_open and visit.holds_slot():
+        lengths = [value for name, value in own_headers if name.lower() == "content-length"]
+        return SlotBody(body, visit, int(lengths[0]) if lengths else None)
+    return body
+
+
+class SlotBody:
+    """A body that releases its request's slots, even if it is never read."""
+
+    def __init__(self, body: Iterable[bytes], visit: Visit, length: int | None) -> None:
         self._body = body
-        self._on_close = on_close
+        self._visit = visit
+        self._length = length
 
     def __iter__(self) -> Iterator[bytes]:
-        return iter(self._body)
+        sent = 0
+        for chunk in self._body:
+            sent += len(chunk)
+            # With this chunk the client has its response, and may send its next request at once.
+            if sent == self._length:
+                run(self._visit.end())
+            yield chunk
+        run(self._visit.end())
 
     def close(self) -> None:
         try:
             if hasattr(self._body, "close"):
                 self._body.close()
         finally:
-            self._on_close()
+            run(self._visit.end())
 
 
-def _request_of(environ: WSGIEnvironment) -> Request:
-    headers = {
-        name.removeprefix("HTTP_").replace("_", "-").lower(): value
-        for name, value in environ.items()
-        if name.startswith("HTTP_") or name in ("CONTENT_TYPE", "CONTENT_LENGTH")
-    }
-    # WSGI gives the path's bytes as Latin-1, whereas routes and ASGI read them as UTF-8.
-    raw_path = environ.get("SCRIPT_NAME", "") + environ.get("PATH_INFO", "")
-    path = raw_path.encode("latin-1").decode(errors="replace")
-    address = plain_address(environ.get("REMOTE_ADDR"))
-    return Request(environ["REQUEST_METHOD"], path, address, HTTPHeaderDict(headers), environ)
+class Headers(Mapping[str, str]):
+    __slots__ = ("_environ",)
+
+    def __init__(self, environ: WSGIEnvironment) -> None:
+        self._environ = environ
+
+    @overload
+    def get(self, name: str, /) -> str | None: ...
+    @overload
+    def get[T](self, name: str, /, default: T) -> str | T: ...
+    def get(self, name: str, /, default: object = None) -> object:
+        name = name.upper().replace("-", "_")
+        return self._environ.get(name if name in UNPREFIXED else f"HTTP_{name}", default)
+
+    def __contains__(self, name: object) -> bool:
+        return self.get(str(name)) is not None
+
+    def __getitem__(self, name: str) -> str:
+        value = self.get(name)
+        if value is None:
+            raise KeyError(name)
+        return value
+
+    def __iter__(self) -> Iterator[str]:
+        for name in self._environ:
+            if name.startswith("HTTP_") or name in UNPREFIXED:
+                yield name.removeprefix("HTTP_").replace("_", "-").lower()
+
+    def __len__(self) -> int:
+        return len(list(iter(self)))
+
+
+class WsgiRequest(Request):
+    __slots__ = ()
+
+    _proxy_setting = (
+        "pass proxies=1 to the Limiter, or wrap the application in Werkzeug's ProxyFix, with the"
+        " number of your proxies"
+    )
+
+    def __init__(self, environ: WSGIEnvironment) -> None:
+        self.method = environ["REQUEST_METHOD"]
+        self.headers = Headers(environ)
+        self.raw = environ
+
+    @property
+    def path(self) -> str:
+        # WSGI gives the path's bytes as Latin-1, whereas routes and ASGI read them as UTF-8.
+        path: str = self.raw.get("SCRIPT_NAME", "") + self.raw.get("PATH_INFO", "")
+        return path.encode("latin-1").decode(errors="replace")
+
+    def _peer(self) -> str | None:
+        address: str | None = self.raw.get("REMOTE_ADDR")
+        return address

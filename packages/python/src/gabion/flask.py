@@ -1,0 +1,107 @@
+"""Limits for Flask. Importing this module needs Flask."""
+
+import functools
+import sys
+from collections.abc import Callable
+from typing import Any, Unpack
+
+import flask
+from werkzeug.exceptions import default_exceptions
+
+from . import _limiter
+from ._blocking import run
+from ._limit import Limit
+from ._limiter import EXEMPT, WRAPPER, LimiterOptions, LimitOptions
+from ._visit import VISIT
+from .wsgi import WsgiRequest, see_through
+
+__all__ = ["Limiter"]
+
+
+class Limiter(_limiter.Limiter):
+    """`Limiter("shop", app)` gives the decorator `limit`, and applies `default` and `policy`.
+
+    `key`, `cost` and `on_denied` get Flask's own request.
+    """
+
+    def __init__(
+        self, name: str, app: flask.Flask | None = None, **options: Unpack[LimiterOptions]
+    ) -> None:
+        super().__init__(name, **options)
+        if app is not None:
+            self.init_app(app)
+
+    def init_app(self, app: flask.Flask) -> None:
+        """The limits for every request run after the `before_request` functions so far."""
+        app.wsgi_app = functools.partial(see_through, app.wsgi_app)  # type: ignore[method-assign]
+        app.before_request(functools.partial(self._check_every_request, app))
+
+    def _check_every_request(self, app: flask.Flask) -> Any:
+        if not self._is_started:
+            self._start()
+        request = FlaskRequest()
+        endpoint = request._request.endpoint
+        view = app.view_functions.get(endpoint or "")
+        # Flask has the handler without its limit, because `limit` stands above `route`.
+        if WRAPPER in getattr(view, "__dict__", ()):
+            raise RuntimeError(f"write @limiter.limit below the route's decorator of {endpoint}")
+        if endpoint == "static" or hasattr(view, EXEMPT):
+            return None
+        for limit in self._for_every_request:
+            if (response := enforce(limit, request)) is not None:
+                return response
+        return None
+
+    def limit[F: Callable[..., Any]](
+        self, rate: str | None = None, **options: Unpack[LimitOptions]
+    ) -> Callable[[F], F]:
+        """Limits one view. Write it below `@app.get(...)`, and below a decorator that signs in."""
+        return self._decorator(with_limit, rate, **options)
+
+
+class FlaskRequest(WsgiRequest):
+    __slots__ = ("_request",)
+
+    def __init__(self) -> None:
+        self._request: flask.Request = flask.request._get_current_object()  # type: ignore[attr-defined]
+        super().__init__(self._request.environ)
+
+    def _native(self) -> flask.Request:
+        return self._request
+
+    def _route(self) -> str | None:
+        rule = self._request.url_rule
+        return rule.rule if rule else None
+
+    def _user(self) -> object:
+        flask_login = sys.modules.get("flask_login")
+        if flask_login is None or not hasattr(flask.current_app, "login_manager"):
+            return None
+        return flask_login.current_user.get_id()
+
+
+def enforce(limit: Limit, request: FlaskRequest) -> Any:
+    """Returns the response of a denial or raises its error, and returns `None` for an admission."""
+    visit = request.raw.get(VISIT)
+    if visit is None:
+        raise RuntimeError("the Limiter needs its application: Limiter(name, app) or init_app(app)")
+    decision = run(limit.check(request, visit))
+    if decision.allowed:
+        return None
+    response = run(limit.own_response(request, decision))
+    if response is None and decision.body is not None:
+        return flask.Response(decision.body, decision.status, content_type=decision.content_type)
+    if response is None:
+        raise default_exceptions[decision.status]()
+    return response
+
+
+def with_limit(view: Callable[..., Any], limit: Limit) -> Callable[..., Any]:
+    @functools.wraps(view)
+    def limited(*args: Any, **arguments: Any) -> Any:
+        response = enforce(limit, FlaskRequest())
+        if response is not None:
+            return response
+        return flask.current_app.ensure_sync(view)(*args, **arguments)
+
+    return limited
