@@ -85,7 +85,8 @@ fn the_page_of_commands_is_current() {
     super::check_page("docs/reference/cli.md", |what| match what {
         "serve" => section(&[&root]),
         "commands" => {
-            let commands = Vec::from_iter(root.get_subcommands());
+            let mut commands = Vec::from_iter(root.get_subcommands());
+            commands.retain(|command| !command.is_hide_set());
             let groups = commands.chunk_by(|a, b| a.get_arguments().eq(b.get_arguments()));
             let sections = groups.map(|group| {
                 let names = Vec::from_iter(group.iter().map(|command| command.get_name()));
