@@ -9,19 +9,15 @@ import (
 	"log"
 	"net/http"
 	"os"
-	"regexp"
-	"strings"
 	"time"
 )
 
-var limitHeaders = regexp.MustCompile(`(?i)^(retry-after|ratelimit|x-ratelimit)`)
-
 type decision struct {
-	allowed bool
+	Allowed bool
 	// The time until a denied call can pass; 0 if gabiond names none.
-	retryAfter time.Duration
+	RetryAfterMs float64 `json:"retry_after_ms"`
 	// For your own response.
-	headers http.Header
+	Headers map[string]string
 }
 
 // decide denies only on a 429. After any error, it logs the reason and admits.
@@ -29,19 +25,21 @@ func decide(client *http.Client, gabiond, customer string) decision {
 	answer, err := ask(client, gabiond, customer)
 	if err != nil {
 		log.Printf("gabiond gave no verdict, so the call is admitted: %v", err)
-		return decision{allowed: true}
+		return decision{Allowed: true}
 	}
 	return answer
 }
 
 func ask(client *http.Client, gabiond, customer string) (decision, error) {
-	entries := []map[string]string{{"key": "customer", "value": customer}}
-	descriptors := []map[string]any{{"entries": entries}}
-	call, err := json.Marshal(map[string]any{"domain": "api", "descriptors": descriptors})
+	call, err := json.Marshal(map[string]any{
+		"attributes": map[string]string{"customer": customer},
+		// A call that waits in a queue is then denied in time, and not admitted by the timeout.
+		"timeout_ms": client.Timeout.Milliseconds(),
+	})
 	if err != nil {
 		return decision{}, err
 	}
-	response, err := client.Post(gabiond+"/json", "application/json", bytes.NewReader(call))
+	response, err := client.Post(gabiond+"/check", "application/json", bytes.NewReader(call))
 	if err != nil {
 		return decision{}, err
 	}
@@ -52,25 +50,12 @@ func ask(client *http.Client, gabiond, customer string) (decision, error) {
 	}
 	status := response.StatusCode
 	isVerdict := status == http.StatusOK || status == http.StatusTooManyRequests
-	if !isVerdict || !bytes.Contains(body, []byte(`"overallCode"`)) {
+	if !isVerdict || !bytes.Contains(body, []byte(`"allowed"`)) {
 		return decision{}, fmt.Errorf("status %d: %s", status, bytes.TrimSpace(body))
 	}
-	headers := http.Header{}
-	for name, values := range response.Header {
-		if limitHeaders.MatchString(name) {
-			headers[name] = values
-		}
-	}
-	var answer struct {
-		DynamicMetadata struct {
-			RetryAfterMs float64 `json:"retry_after_ms"`
-		}
-	}
-	if err := json.Unmarshal(body, &answer); err != nil {
-		return decision{}, err
-	}
-	wait := time.Duration(answer.DynamicMetadata.RetryAfterMs) * time.Millisecond
-	return decision{status == http.StatusOK, wait, headers}, nil
+	var answer decision
+	err = json.Unmarshal(body, &answer)
+	return answer, err
 }
 
 func setting(name, otherwise string) string {
@@ -87,15 +72,15 @@ func main() {
 	}
 	gabiond := setting("GABIOND_URL", "http://127.0.0.1:8080")
 	answer := decide(&http.Client{Timeout: timeout}, gabiond, os.Args[1])
-	if answer.allowed {
+	if answer.Allowed {
 		fmt.Println("allowed")
 	} else {
 		fmt.Println("denied")
 	}
 	if len(os.Args) > 2 && os.Args[2] == "-v" {
-		fmt.Printf("wait %.3f s\n", answer.retryAfter.Seconds())
-		for name := range answer.headers {
-			fmt.Printf("%s: %s\n", strings.ToLower(name), answer.headers.Get(name))
+		fmt.Printf("wait %.3f s\n", answer.RetryAfterMs/1000)
+		for name, value := range answer.Headers {
+			fmt.Printf("%s: %s\n", name, value)
 		}
 	}
 }

@@ -21,23 +21,25 @@ log = logging.getLogger(__name__)
 opener = build_opener(ProxyHandler({}))
 
 
-def ask_gabiond(**values: str) -> None:
+def post(path: str, **call: object) -> None:
     """Raises an HTTPError unless gabiond answers 200."""
-    entries = [{"key": key, "value": value} for key, value in values.items()]
-    call = json.dumps({"domain": "outbound", "descriptors": [{"entries": entries}]})
-    opener.open(f"{GABIOND}/json", call.encode(), TIMEOUT_S).close()
+    opener.open(GABIOND + path, json.dumps(call).encode(), TIMEOUT_S).close()
+
+
+def check_of(tenant: str) -> dict[str, object]:
+    return {"domain": "outbound", "attributes": {"api": "vendor", "tenant": tenant}}
 
 
 def wait_for_turn(tenant: str) -> None:
     """Returns when one call may go. While gabiond is down, none may."""
     while True:
         try:
-            ask_gabiond(api="vendor", tenant=tenant)
+            post("/check", **check_of(tenant))
             return
         except HTTPError as denial:
             if denial.code != 429:
                 raise
-            wait_ms = json.load(denial).get("dynamicMetadata", {}).get("retry_after_ms")
+            wait_ms = json.load(denial).get("retry_after_ms")
             time.sleep(wait_ms / 1000 if wait_ms else RETRY_S)
         except (OSError, HTTPException) as error:
             log.error("gabiond gave no verdict, so the call waits: %s", error)
@@ -47,7 +49,7 @@ def wait_for_turn(tenant: str) -> None:
 def report(tenant: str, status: int) -> None:
     """Tells gabiond how the other API answered, so that its 429 can pause every worker."""
     try:
-        ask_gabiond(api="vendor", tenant=tenant, status=str(status))
+        post("/finish", check=check_of(tenant), status=status)
     except (OSError, HTTPException) as error:
         log.error("gabiond did not learn of the status %d: %s", status, error)
 

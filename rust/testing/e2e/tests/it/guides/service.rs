@@ -23,7 +23,7 @@ fn bodies<const N: usize>(guide: &str) -> [String; N] {
     let path = source_root().join(format!("docs/guides/{guide}.md"));
     let text = std::fs::read_to_string(path).unwrap();
     let bodies = text.lines().filter_map(|line| {
-        let start = line.find("'{\"domain\"")?;
+        let start = line.find("'{\"")?;
         let end = line.rfind("}'")?;
         Some(line[start + 1..=end].to_owned())
     });
@@ -34,8 +34,9 @@ fn bodies<const N: usize>(guide: &str) -> [String; N] {
 fn the_guide_s_call_is_denied_after_a_hundred() {
     let gabiond = Gabiond::start(&SERVICE.text());
     let [body] = &bodies("services");
-    assert!((0..100).all(|_| call(&gabiond, body).status == 200));
-    assert_eq!(call(&gabiond, body).status, 429);
+    let check = || block_on(post(gabiond.port("json"), "/check", body)).unwrap();
+    assert!((0..100).all(|_| check().status == 200));
+    assert_eq!(check().status, 429);
 }
 
 #[test]
