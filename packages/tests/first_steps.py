@@ -1,6 +1,7 @@
 """Goes from a built package to a shared limit and the console: first_steps.py python|node.
 
-The suite `clients` runs it in a fresh Debian root, beside the guide and the folder `dist`.
+The suite `clients` runs it in a fresh Debian root, beside a copy of the checkout's `docs` and
+`packages`, and the folder `dist`.
 """
 
 import os
@@ -10,12 +11,11 @@ import sys
 import time
 from pathlib import Path
 
-from servers import HERE, App, Gabiond, Site, get, guide_block, node, uvicorn, wait_for
+from servers import GUIDE, HERE, App, Site, get, guide_block, is_running, node, uvicorn, wait_for
 
-GUIDE = HERE / "python-and-node.md"
-DIST = HERE / "dist"
-# The rule `per-user` of `gabiond init`.
-LIMIT = 100
+DIST = HERE.parent.parent / "dist"
+# The limit of the guide's first examples.
+LIMIT = 5
 
 
 def run(site, *command):
@@ -42,8 +42,8 @@ def install_python(site):
     install_as_the_guide_says(site, "pip")
     [licences] = site.folder.glob("venv/lib/*/site-packages/gabion-*.dist-info/licenses")
     assert_has_notices(licences)
-    (site.folder / "app.py").write_text(guide_block(GUIDE, "add_middleware"))
-    return programs / "gabiond", uvicorn("app:app", programs / "python")
+    (site.folder / "app.py").write_text(guide_block(GUIDE, "FastAPI()"))
+    return programs / "gabiond", uvicorn("app:app", python=programs / "python")
 
 
 def install_node(site):
@@ -58,27 +58,28 @@ def install_node(site):
 def wait_for_room_in_the_minute():
     """The requests must fall into one window. Returns the wait, which a user would not have."""
     start = time.monotonic()
-    wait_for("the next minute", lambda: time.time() % 60 < 45)
+    wait_for("the next minute", lambda: time.time() % 60 < 30)
     return time.monotonic() - start
 
 
 def check_shared_limit(apps):
-    responses = [apps[n % 2].get(x_user="ann") for n in range(LIMIT + 10)]
+    responses = [apps[n % 2].get() for n in range(LIMIT + 10)]
     statuses = [response.status for response in responses]
     assert statuses == [200] * LIMIT + [429] * 10, (statuses, [app.log() for app in apps])
     assert responses[0].getheader("x-ratelimit-remaining") == str(LIMIT - 1)
     assert int(responses[-1].getheader("retry-after")) > 0
 
 
-def check_console(gabiond, program):
-    admin = gabiond.ports["admin"]
+def check_console(site, program):
+    command = [program, "console", "--member", "app:shop"]
+    env = os.environ | {"STATE_DIRECTORY": str(site.folder / "state")}
+    link = subprocess.check_output(command, env=env, text=True).strip()
+    admin, token = link.removeprefix("http://").split("/ui/#token=")
     page = get(admin, "/ui/")
     assert page.status == 200 and "text/html" in page.getheader("content-type"), page.text
-    assert "per-user" in get(admin, "/ui/state").text
-    command = [program, "console", "--member", admin]
-    link = subprocess.check_output(command, env=os.environ | gabiond.state, text=True)
-    token = link.strip().removeprefix(f"http://{admin}/ui/#token=")
-    wait_for("the user", lambda: "user=ann" in get(admin, "/denied", gabion_token=token).text)
+    state = get(admin, "/ui/state").text
+    assert "app.hello" in state or "5-per-minute" in state, state
+    wait_for("the client", lambda: "127.0.0.1" in get(admin, "/denied", gabion_token=token).text)
 
 
 def check_other_python_packages(site):
@@ -108,16 +109,15 @@ def main(language):
         start = time.monotonic()
         program, server = install(site)
         installed_s = time.monotonic() - start
-        run(site, program, "init")
-        gabiond = Gabiond(site, "gabiond.yaml", program)
-        apps = [App(site, server, gabiond.url) for _ in range(2)]
-        assert [app.get(x_user="bob").status for app in apps] == [200, 200]
         waited_s = wait_for_room_in_the_minute()
+        apps = [App(site, server, "") for _ in range(2)]
         check_shared_limit(apps)
-        check_console(gabiond, program)
+        check_console(site, program)
         total_s = time.monotonic() - start - waited_s
-        assert gabiond.stop() == 0, gabiond.log()
-        assert not Path(f"/proc/{gabiond.ports['pid']}").exists(), "gabiond outlived its command"
+        [daemon] = site.daemons()
+        for app in apps:
+            app.stop()
+        assert not is_running(daemon), "gabiond outlived its last worker"
         check_without_binary(site)
     print(f"{language}: {total_s:.1f} s to a shared limit and the console, "
           f"of which {installed_s:.1f} s to install")

@@ -15,6 +15,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
+GUIDE = HERE.parent.parent / "docs/guides/python-and-node.md"
 # The suite `clients` names no program, so that the installed packages find their own.
 PROGRAM = os.environ.get("GABIOND") or str(Path(sys.executable).with_name("gabiond"))
 # Only a failing test waits this long.
@@ -135,6 +136,12 @@ def uvicorn(app, *options, python=sys.executable):
 def gunicorn(app, *options):
     options = ["--no-control-socket", "--timeout", PATIENCE_S, *options]
     return [sys.executable, "-m", "gunicorn", "--bind", "fd://{fd}", *options, app]
+
+
+def pytest(*arguments):
+    # An installed package registers its plugin, and the sources do not.
+    plugin = ["-p", "gabion._pytest"] if "PYTHONPATH" in os.environ else []
+    return [sys.executable, "-m", "pytest", *plugin, *arguments]
 
 
 def node(script):

@@ -2,7 +2,6 @@
 
 import logging
 import subprocess
-import sys
 import unittest
 
 import flask
@@ -13,7 +12,7 @@ from fastapi import FastAPI
 from fastapi.testclient import TestClient
 from gabion import _addresses
 from gabion.testing import fresh_limits, no_limits
-from servers import PATIENCE_S, Site
+from servers import PATIENCE_S, Site, pytest
 
 log = logging.getLogger("gabion")
 
@@ -168,8 +167,6 @@ class Pytest(unittest.TestCase):
     def test_the_fixtures_give_fresh_counts_or_none(self):
         site = self.enterContext(Site()).with_sources()
         (site.folder / "test_shop.py").write_text(PYTEST_MODULE)
-        # An installed package registers its plugin, and the sources do not.
-        plugin = [] if "site-packages" in gabion.__file__ else ["-p", "gabion._pytest"]
-        command = [sys.executable, "-m", "pytest", *plugin, "-o", "gabion_policy=shop_policy.yaml"]
+        command = pytest("-o", "gabion_policy=shop_policy.yaml")
         done = subprocess.run(command, cwd=site.folder, capture_output=True, text=True)
         self.assertIn("3 passed", done.stdout, done.stdout + done.stderr)

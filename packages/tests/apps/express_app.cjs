@@ -8,7 +8,6 @@ const { byAddress, rateLimit } = require('gabion/express');
 function key(req) {
   if (req.path.startsWith('/open')) return [];
   if (req.path === '/address') return byAddress(req);
-  if (req.path === '/bench') return { bench: 'all' };
   if (req.path === '/queued') return { vendor: req.get('x-user') };
   if (req.path.startsWith('/job')) return { job: req.get('x-user') };
   if (req.path === '/capitals') return { user: req.get('X-User') };

@@ -25,7 +25,6 @@ router = APIRouter(dependencies=[Depends(route_limit)])
 
 @router.get("/open/user/{user}")
 @router.get("/open/job/{job}")
-@router.get("/open/bench/{bench}")
 @router.get("/nested/{user}")
 async def limited_route():
     return "hello"

@@ -11,7 +11,7 @@ limits:
 - {name: parallel, domain: api, descriptors: [{key: job}], concurrency: 1}
 - {name: tokens, domain: api, descriptors: [{key: model}], rate: 1r/d, burst: 100, reserve: true}
 - {name: trial, domain: api, descriptors: [{key: trial}], rate: 1r/d, mode: dry_run}
-- {name: roomy, domain: api, descriptors: [{key: bench}], rate: 1000000r/s}
+- {name: roomy, domain: api, descriptors: [{key: bench}], rate: 100000000r/h}
 - {name: spaced, by: spaced, rate: 20r/s, burst: 1}
 - {name: paced, by: paced, rate: 6r/h, burst: 1, queue: {size: 10, timeout: 1h}}
 - name: queued

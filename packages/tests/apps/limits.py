@@ -9,8 +9,6 @@ def key(request):
         return []
     if request.path == "/address":
         return {"address": request.address}
-    if request.path == "/bench":
-        return {"bench": "all"}
     if request.path.startswith("/job"):
         return {"job": request.headers.get("x-user")}
     if request.path == "/capitals":
