@@ -57,8 +57,8 @@ trait Requests {
     #[track_caller]
     fn verdict(&self, check: &Value) -> String {
         let (status, reply) = self.ask("/check", check);
-        let allowed = reply["allowed"].as_bool().expect(&reply.to_string());
-        assert_eq!(status, if allowed { 200 } else { 429 });
+        let allowed = reply["allowed"] == true;
+        assert_eq!(status, if allowed { 200 } else { 429 }, "{reply}");
         let prefix = if allowed { "" } else { "denied " };
         match reply["rule"].as_str() {
             Some(rule) => format!("{prefix}{rule} {}", reply["remaining"]),
