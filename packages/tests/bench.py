@@ -84,6 +84,8 @@ def measure(apps, at_once, rounds):
 
 def main(rounds):
     with Site().with_sources() as site:
+        # It would hide the package of that name, which the Python peers import.
+        (site.folder / "limits.py").unlink()
         gabiond = Gabiond(site, "gabiond.yaml")
         redis = Process(site, ["redis-server", "--bind", "127.0.0.1", "--port", free_port()], {})
         wait_for("Redis", lambda: "Ready to accept" in redis.log())

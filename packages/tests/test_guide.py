@@ -1,11 +1,25 @@
 """Runs the code of docs/guides/python-and-node.md as it is written."""
 
+import re
 import signal
 import sys
 import unittest
 
+import gabion
+from gabion.testing import fresh_limits
 from node_site import node_site
-from servers import GUIDE, App, Gabiond, guide_block, gunicorn, node, pytest, uvicorn, wait_for
+from servers import (
+    GUIDE,
+    PATIENCE_S,
+    App,
+    Gabiond,
+    guide_block,
+    gunicorn,
+    node,
+    pytest,
+    uvicorn,
+    wait_for,
+)
 
 DJANGO_SITE = """
 from django.conf import settings
@@ -76,6 +90,15 @@ class Guide(unittest.TestCase):
         self.assertEqual(attempt("Ann", "secret"), 200)
         self.assertEqual([attempt("ANN") for _ in range(6)], [401] * 5 + [429])
         self.assertEqual([attempt(f"user{n}") for n in range(42)], [401] * 41 + [429])
+
+    def test_the_policy_limits_by_plan_and_by_path(self):
+        [policy] = re.findall(r"```yaml\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+        (self.site.folder / "policy.yaml").write_text(policy)
+        self.enterContext(fresh_limits(self.site.folder / "policy.yaml"))
+        client = gabion.Client(timeout=PATIENCE_S)
+        requests = [{}, {"plan": "pro"}, {"path": "/export"}]
+        limits = [client.check({"user": 42} | request).limit for request in requests]
+        self.assertEqual(limits, [10_000, 1_000_000, 10])
 
     def test_each_script_gets_its_turn_and_ends_with_its_gabiond(self):
         for name, mark, program in SCRIPTS:

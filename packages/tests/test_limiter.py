@@ -137,6 +137,11 @@ class Limits(unittest.TestCase):
         self.assertFalse(limiter.client.reset("mail", r"\x61nn"))
         self.assertEqual(limiter.client.usage("mail", "ann").remaining, 3)
 
+    def test_a_free_request_does_not_make_a_denied_cost_count(self):
+        client = flask_client(bucket(5, cost=lambda request: int(request.headers["cost"])))
+        got = [statuses(client, 1, cost=cost)[0] for cost in "0342"]
+        self.assertEqual(got, [200, 200, 429, 200])
+
     def test_limits_can_be_switched_off(self):
         client = flask_client(bucket(1))
         with no_limits():

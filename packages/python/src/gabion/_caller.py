@@ -39,6 +39,7 @@ class Question:
         if isinstance(rules, str):
             raise TypeError(f"rules must be a list of names, such as [{rules!r}]")
         self.domain = domain
+        self.is_of_code = domain.startswith(domain_of_code(""))
         self.rules = rules
         self.start = f'{{"domain":{quoted(domain)},'
         if rules is not None:
@@ -90,8 +91,12 @@ class Caller:
         cost: float,
         timeout: float | None = None,
         earlier: str = "",
+        deadline_s: float | None = None,
     ) -> Decision:
-        """`earlier` has the calls that the same request has made before."""
+        """`earlier` has the calls that the same request has made before.
+
+        `deadline_s` is the longest wait in a queue, in place of a stated timeout.
+        """
         text = json_of(attributes)
         own_call = question.start + text
         if cost != 1:
@@ -101,21 +106,20 @@ class Caller:
         if text == "[]" or not service.is_enabled:
             return Decision(allowed=True)
         call = f'{own_call},"after":[{earlier}]' if earlier else own_call
+        deadline_s = deadline_s or timeout_s
+        body = call + "}" if deadline_s is None else with_deadline(call, deadline_s)
+        timeout_s = timeout_s or DEFAULT_TIMEOUT_S
+        link = self.link
+        is_of_code = question.is_of_code
         try:
             try:
-                status, answer = await service.call(
-                    self.link,
-                    "/check",
-                    call + "}" if timeout_s is None else with_deadline(call, timeout_s),
-                    timeout_s or DEFAULT_TIMEOUT_S,
-                    may_repeat=False,
-                )
+                status, answer = await service.call(link, "/check", body, timeout_s, is_of_code)
             except CallFailed as failure:
                 if not failure.may_have_counted:
                     raise
                 # This gives a verdict, and cannot count the request twice.
-                call += ',"counts":false'
-                status, answer = await self._call("/check", call + "}", timeout_s)
+                body = call + ',"counts":false}'
+                status, answer = await service.call(link, "/check", body, timeout_s, is_of_code)
                 own_call = ""
             if "allowed" not in answer:
                 raise Refused(f"status {status} {answer.get('error')!r}")
@@ -128,12 +132,6 @@ class Caller:
         if not decision._is_matched or ANY_OBJECT in text:
             self._warn_of_mistakes(decision, text)
         return decision
-
-    async def _call(
-        self, path: str, body: str, timeout_s: float | None = None, *, may_repeat: bool = True
-    ) -> tuple[int, Json]:
-        timeout_s = timeout_s or self._timeout_s or DEFAULT_TIMEOUT_S
-        return await self._service().call(self.link, path, body, timeout_s, may_repeat=may_repeat)
 
     def _without_verdict(self, service: Service, failure: CallFailed) -> Decision:
         outcome = "admitted" if self._on_error == "allow" else "denied"
@@ -202,15 +200,17 @@ class Caller:
 
     async def _report(self, body: str) -> None:
         try:
-            await self._ask("/finish", body, may_repeat=False)
+            await self._ask("/finish", body, needs_limits=False)
         except GabionError as error:
             self._failures.warn(f"the end of a request was not confirmed: {error}")
 
-    async def _ask(self, path: str, body: str, *, may_repeat: bool = True) -> Json:
+    async def _ask(self, path: str, body: str, *, needs_limits: bool) -> Json:
+        service = self._service()
+        timeout_s = self._timeout_s or DEFAULT_TIMEOUT_S
         try:
-            status, answer = await self._call(path, body, may_repeat=may_repeat)
+            status, answer = await service.call(self.link, path, body, timeout_s, needs_limits)
         except CallFailed as failure:
-            raise GabionError(f"no answer from {self._service().label}: {failure}") from None
+            raise GabionError(f"no answer from {service.label}: {failure}") from None
         if status != 200:
             raise GabionError(answer.get("error"))
         return answer
@@ -222,7 +222,8 @@ class Caller:
         if not self._service().is_enabled:
             return []
         start = f'{{"domain":{quoted(question.domain)},"attributes":{text},"rule":'
-        return [await self._ask(path, f"{start}{quoted(name)}}}") for name in question.rules or []]
+        bodies = [f"{start}{quoted(name)}}}" for name in question.rules or []]
+        return [await self._ask(path, body, needs_limits=question.is_of_code) for body in bodies]
 
     async def usage(self, rule: str, key: object) -> Usage:
         answers = await self._ask_about_key("/usage", rule, key)
@@ -239,7 +240,7 @@ class Caller:
         end_s = None if timeout is None else time.monotonic() + checked_timeout(timeout)
         while True:
             left_s = None if end_s is None else max(end_s - time.monotonic(), 0.001)
-            decision = await self.check(question, attributes, cost, left_s)
+            decision = await self.check(question, attributes, cost, deadline_s=left_s)
             if not decision._can_pass:
                 raise GabionError(decision.error or f"the cost never fits into {decision.rule}")
             if not decision._is_matched:
@@ -258,8 +259,8 @@ class Caller:
         """Starts gabiond and declares the limits before the first request needs them."""
         if self._service().is_enabled:
             body = json.dumps({"application": self.service.name, "limits": []})
-            with suppress(CallFailed):  # the first request reports it
-                await self._call("/limits", body)
+            with suppress(GabionError):  # the first request reports it
+                await self._ask("/limits", body, needs_limits=True)
 
 
 def with_deadline(call: str, timeout_s: float) -> str:

@@ -15,6 +15,7 @@ from ._sidecar import Sidecar
 RETRY_PAUSE_S = 0.02
 # A gabiond that is ready can still be stopped before the call reaches it.
 JOINS_MAX = 3
+COUNTING_PATHS = ("/check", "/finish")
 
 Urls = str | Sequence[str] | None
 
@@ -59,9 +60,9 @@ class Service:
         return [self.sidecar.endpoint] if self.sidecar.endpoint else []
 
     async def call(
-        self, link: Link, path: str, body: str, timeout_s: float, *, may_repeat: bool = True
+        self, link: Link, path: str, body: str, timeout_s: float, needs_limits: bool
     ) -> Reply:
-        """Raises `CallFailed`. A call that may have counted is sent again only if `may_repeat`."""
+        """Raises `CallFailed`. A call that may have counted is not sent again."""
         failure: CallFailed | None = None
         give_up_at_s = None
         joins = 0
@@ -73,10 +74,10 @@ class Service:
                     failure = Silent(timeout_s, was_sent=False)
                     continue
                 try:
-                    if endpoint.declared_limits != len(self.limits):
+                    if needs_limits and endpoint.declared_limits != len(self.limits):
                         await self._declare(link, endpoint, timeout_s)
                     reply = await link.call(endpoint, path, body, timeout_s)
-                    if reply[0] == 404 and self.limits:
+                    if reply[0] == 404 and needs_limits:
                         # It has restarted, and so has lost the limits.
                         await self._declare(link, endpoint, timeout_s)
                         reply = await link.call(endpoint, path, body, timeout_s)
@@ -84,7 +85,7 @@ class Service:
                     failure = error
                     if error.is_silence:
                         endpoint.mark_silent()
-                    if error.may_have_counted and not may_repeat:
+                    if error.may_have_counted and path in COUNTING_PATHS:
                         raise
                     may_return = error.may_pass and not error.is_silence
                     is_restarting |= may_return and not endpoint.is_down

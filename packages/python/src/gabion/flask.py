@@ -63,7 +63,8 @@ class FlaskRequest(WsgiRequest):
     __slots__ = ("_request",)
 
     def __init__(self) -> None:
-        self._request: flask.Request = flask.request._get_current_object()  # type: ignore[attr-defined]
+        proxy: Any = flask.request
+        self._request: flask.Request = proxy._get_current_object()
         super().__init__(self._request.environ)
 
     def _native(self) -> flask.Request:

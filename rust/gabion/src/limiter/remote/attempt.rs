@@ -190,7 +190,7 @@ impl<T, F: Fn(Findings<'_>) -> T> Respond for &Responding<'_, F> {
         if finding.is_short_refund() {
             self.services.warnings.fail_open(Cause::NegativeHits, 1);
         }
-        budget::observe(request.policy, finding);
+        budget::observe(request.policy, self.call, finding);
         if logs_decisions()
             && let Some(line) = request.log_line(self.reporter, finding)
         {
@@ -201,7 +201,7 @@ impl<T, F: Fn(Findings<'_>) -> T> Respond for &Responding<'_, F> {
     #[inline(always)]
     fn admitted(self, policy: &Policy, summary: &Summary<'_>) -> Outcome<T> {
         for finding in summary.findings() {
-            budget::observe(policy, finding);
+            budget::observe(policy, self.call, finding);
         }
         let now = None;
         Outcome::Decided(Verdict {

@@ -6,7 +6,7 @@ use gabion_pipeline::{Check, Finding};
 use gabion_rule::{Mode, Overdraft as Setting};
 use gabion_table::Overdraft;
 
-use super::call::Call;
+use super::call::{Call, Caller};
 use crate::limiter::policy::Policy;
 
 /// Marks the charges of `call` that are recorded even if it is denied. That is so if the call
@@ -39,11 +39,14 @@ fn is_used_as_budget(policy: &Policy, check: &Check) -> bool {
 
 /// Remembers a check with 0 hits, and warns when a checked rule without `overdraft` drops a cost.
 #[inline]
-pub(super) fn observe(policy: &Policy, finding: Finding<'_>) {
+pub(super) fn observe(policy: &Policy, call: &Call<'_>, finding: Finding<'_>) {
     let check = finding.check;
     // A check that holds a slot or a reservation belongs to another mechanism, and does not count.
     if check.hits == 0 && !check.refund && !check.holds() {
-        policy.state(check.rule).checked.set();
+        // Middleware promises a status. Its cost of 0 is a free request, and no check of a budget.
+        if call.caller != Caller::Application || !call.promises_status {
+            policy.state(check.rule).checked.set();
+        }
     } else if finding.said() == Said::Denied
         && check.hits > 1
         && check.overdraft.is_none()

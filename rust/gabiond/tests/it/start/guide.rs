@@ -15,7 +15,9 @@ use rcgen::{CertifiedKey, generate_simple_self_signed};
 const DIRECTORIES: [&str; 4] = ["guides", "reference", "operations", "design"];
 /// Pages whose commands need nginx, Kubernetes, a billing server or a built package; they have
 /// their own tests.
-const NOT_RUN: [&str; 6] = [
+const NOT_RUN: [&str; 8] = [
+    "guides/migrate-app-limiters.md",
+    "reference/packages.md",
     "guides/plans.md",
     "guides/python-and-node.md",
     "guides/nginx.md",

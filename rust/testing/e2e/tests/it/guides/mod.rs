@@ -38,11 +38,15 @@ const ELSEWHERE: &[Block] = &[
     block("migrate-ingress-nginx", "forwardAuth:"),
     block("migrate-ingress-nginx", "limits:"),
     // packages/tests/test_guide.py
-    block("python-and-node", "add_middleware"),
-    block("python-and-node", "Depends"),
-    block("python-and-node", "Flask("),
+    block("python-and-node", "FastAPI()"),
+    block("python-and-node", "app, default="),
     block("python-and-node", "django"),
     block("python-and-node", "express()"),
+    block("python-and-node", "Fastify()"),
+    block("python-and-node", "Hono()"),
+    block("python-and-node", "login-address"),
+    block("python-and-node", "calendar_month"),
+    block("python-and-node", "fresh_limits"),
     block("python-and-node", "print("),
     block("python-and-node", "console.log("),
 ];
