@@ -5,6 +5,7 @@ import os
 import shutil
 import signal
 import sys
+import textwrap
 import unittest
 
 from servers import App, Gabiond, Site, get, gunicorn, is_running, uvicorn, wait_for
@@ -114,6 +115,23 @@ class Lifecycle(unittest.TestCase):
             self.assertEqual(left(app), remaining)
             remote.stop()
         self.assertEqual(self.site.daemons(), [])
+
+    def test_a_default_that_no_request_would_meet_is_an_error(self):
+        fastapi = """
+            from fastapi import FastAPI, testclient
+            from gabion.fastapi import Limiter
+            limiter = Limiter("shop", policy="shop_policy.yaml")
+            testclient.TestClient(FastAPI()).get("/")"""
+        django = """
+            import django.conf, django.core.management, gabion.django
+            django.conf.settings.configure()
+            django.setup()
+            limiter = gabion.django.Limiter("shop", default="5/minute")
+            django.core.management.call_command("check")"""
+        for source in (fastapi, django):
+            script = App(self.site, [sys.executable, "-c", textwrap.dedent(source)], "")
+            self.assertEqual(script.child.wait(), 1)
+            self.assertIn("`default` and `policy`", script.log())
 
     def test_a_mistake_in_the_policy_stops_the_import_with_its_line(self):
         (self.site.folder / "shop_policy.yaml").write_text("limits:\n- {name: a, by: b, rat: 1r/s}")

@@ -92,7 +92,6 @@ class Limiter:
         self._on_denied = on_denied
         self._proxies = whole_number("proxies", proxies, 0, 100)
         self._is_started = False
-        self._has_default = default is not None
         self.client = Client._of(self._service, domain, timeout, on_error)
         """A client of the same gabiond, which also knows the limits from code by their names."""
         self._for_every_request: list[Limit] = []
@@ -100,6 +99,8 @@ class Limiter:
             self._for_every_request.append(self._limit(default, name="default"))
         if path is not None:
             self._for_every_request.append(self._limit(None))
+        self._has_default = default is not None
+        self._routes_ask_policy = False
         if enabled and self._service.sidecar:
             self._service.sidecar.check()
 
@@ -137,6 +138,11 @@ class Limiter:
     def _caller(self) -> Caller:
         """What the framework's requests wait with."""
         return self.client._caller
+
+    def _needs_every_request(self) -> bool:
+        """Whether an option would have no effect unless every request passes this Limiter."""
+        has_policy = self._service.policy is not None
+        return self._has_default or (has_policy and not self._routes_ask_policy)
 
     def _start(self) -> None:
         """Lets a host join its cluster at its first request, even if no limit applies to that."""
@@ -180,6 +186,8 @@ class Limiter:
             rules = self._declare(name, "key" if key else "remote_address", options)
             kind = CodeLimit
             domain = domain_of_code(self._service.name)
+        else:
+            self._routes_ask_policy = True
         question = Question(domain, rules, will_report=True)
         return kind(self._caller(), question, key, cost, self._on_denied, self._proxies, methods)
 

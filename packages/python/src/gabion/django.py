@@ -10,10 +10,13 @@ from inspect import iscoroutinefunction
 from typing import Any, Unpack
 
 from asgiref.sync import async_to_sync, sync_to_async
+from django.conf import settings
+from django.core import checks
 from django.core.exceptions import BadRequest, PermissionDenied, SuspiciousOperation
 from django.core.handlers.asgi import ASGIHandler
 from django.http import Http404, HttpResponse
 from django.utils.deprecation import MiddlewareMixin
+from django.utils.module_loading import import_string
 
 from . import _limiter
 from ._blocking import run
@@ -216,6 +219,17 @@ def with_limit(view: Callable[..., Any], limit: Limit) -> Callable[..., Any]:
     return limited_async if iscoroutinefunction(view) else limited
 
 
+def check_settings(**_: object) -> list[Any]:
+    """A system check, which `runserver` and `manage.py check` run."""
+    installed = [import_string(path) for path in settings.MIDDLEWARE]
+    message = "`default` and `policy` apply only if MIDDLEWARE has the path of their Limiter"
+    return [
+        checks.Error(message, id="gabion.E001")
+        for limiter in _limiters
+        if limiter._needs_every_request() and limiter not in installed
+    ]
+
+
 def answer_lifespan() -> None:
     """Makes Django take part in the server's start and stop, which it otherwise refuses."""
     call = ASGIHandler.__call__
@@ -233,3 +247,4 @@ def answer_lifespan() -> None:
 
 
 answer_lifespan()
+checks.register(check_settings)

@@ -175,8 +175,8 @@ def with_dependency(handler: Callable[..., Any], limit: Limit) -> Callable[..., 
 def check_setup(app: FastAPI) -> None:
     """Refuses to serve an application whose limits would silently do nothing."""
     for limiter in _limiters:
-        if limiter._has_default and not limiter._has_app:
-            raise RuntimeError("a Limiter with `default` needs its application: Limiter(name, app)")
+        if limiter._needs_every_request() and not limiter._has_app:
+            raise RuntimeError("`default` and `policy` need the application: Limiter(name, app)")
     for route in routes_of(app.routes):
         endpoint: Any = getattr(route, "endpoint", None)
         if WRAPPER in getattr(endpoint, "__dict__", ()):
