@@ -40,7 +40,7 @@ impl Checked {
 
 /// Applies [`gabion_rule::Overdraft::Auto`] to the checks of one call.
 #[inline]
-pub(super) fn infer_overdrafts(policy: &Policy, checks: &mut [Check]) {
+pub(super) fn infer_overdrafts(policy: &Policy, checks: &mut [Check], precedes_work: bool) {
     for check in checks {
         if check.hits == 1 || check.refund {
             continue;
@@ -57,7 +57,7 @@ pub(super) fn infer_overdrafts(policy: &Policy, checks: &mut [Check]) {
         }
         // A denied call may be a request that was never served, which must not reach an invoice.
         let is_billed = policy.plans[usize::from(check.rule)].is_billed();
-        if check.hits == 0 || (checked.is_set() && !is_billed) {
+        if check.hits == 0 || (checked.is_set() && !is_billed && !precedes_work) {
             check.overdraft = Some(Overdraft::AtLimit);
         }
     }

@@ -22,6 +22,11 @@ pub(super) trait Respond: Copy {
     /// How the limiter will learn that an admitted request has ended.
     fn end(self) -> End;
 
+    /// Whether the request's cost is certainly not spent yet, so that a denial must not record it.
+    fn precedes_work(self) -> bool {
+        false
+    }
+
     /// Adjusts the checks of a request that has left the fast path before its charge.
     fn prepare(self, _request: &Request<'_>, _batch: &mut Batch) {}
 

@@ -377,7 +377,7 @@ impl Request<'_> {
             estimate = Estimate::Each;
         } else if self.frame.is_none() {
             // A proxy has no caller that could check first, and state the cost afterwards.
-            budget::infer_overdrafts(self.policy, &mut batch.checks);
+            budget::infer_overdrafts(self.policy, &mut batch.checks, respond.precedes_work());
         }
         let mut open = context.map(|context| context.open.get_or_insert_default());
         let is_first = open.as_ref().is_none_or(|open| !open.flight.is_resumed());

@@ -160,6 +160,10 @@ impl<T, F: Fn(Findings<'_>) -> T> Respond for &Responding<'_, F> {
         }
     }
 
+    fn precedes_work(self) -> bool {
+        self.call.precedes_work()
+    }
+
     fn prepare(self, request: &Request<'_>, batch: &mut Batch) {
         if self.call.caller == Caller::ForwardAuth {
             // Nobody would release a slot, so concurrency rules are dropped. A rule that reserves

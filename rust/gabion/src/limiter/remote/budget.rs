@@ -6,7 +6,7 @@ use gabion_pipeline::{Check, Finding};
 use gabion_rule::{Mode, Overdraft as Setting};
 use gabion_table::Overdraft;
 
-use super::call::{Call, Caller};
+use super::call::Call;
 use crate::limiter::policy::Policy;
 
 /// Marks the charges of `call` that are recorded even if it is denied. That is so if the call
@@ -43,13 +43,11 @@ pub(super) fn observe(policy: &Policy, call: &Call<'_>, finding: Finding<'_>) {
     let check = finding.check;
     // A check that holds a slot or a reservation belongs to another mechanism, and does not count.
     if check.hits == 0 && !check.refund && !check.holds() {
-        // Middleware promises a status. Its cost of 0 is a free request, and no check of a budget.
-        if call.caller != Caller::Application || !call.promises_status {
-            policy.state(check.rule).checked.set();
-        }
+        policy.state(check.rule).checked.set();
     } else if finding.said() == Said::Denied
         && check.hits > 1
         && check.overdraft.is_none()
+        && !call.precedes_work()
         && policy.state(check.rule).checked.is_set()
     {
         warn(policy, check);

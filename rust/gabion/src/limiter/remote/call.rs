@@ -107,6 +107,11 @@ pub struct Call<'c> {
 }
 
 impl Call<'_> {
+    /// Whether the cost is certainly not spent yet, as an application's promise of a status shows.
+    pub(super) fn precedes_work(&self) -> bool {
+        self.caller == Caller::Application && self.promises_status
+    }
+
     /// The most descriptors that a call can have without an allocation.
     pub const INLINE_DESCRIPTORS: usize = 16;
 
