@@ -4,11 +4,15 @@
 //! one. They join the configured rules at a reload, in a domain of their own, and stay until
 //! gabiond stops. A state file keeps the counts of an absent rule, so they need no file themselves.
 //!
+//! The latest declaration wins, so a deploy takes effect at once. Workers also *renew* their limits
+//! while they use them, which restores a limit once the canary that replaced it has gone.
+//!
 //! A declaration needs no token. Its caller can already spend and refund any quota, and it cannot
 //! affect a configured rule.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use gabion_rule::Rule;
 use gabion_rule::policy::parse_limits;
@@ -16,7 +20,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::config::lines;
-use crate::limits::{DECLARED_LIMITS_MAX, READY_WAIT};
+use crate::limits::{DECLARED_LIMIT_LEASE, DECLARED_LIMITS_MAX, READY_WAIT};
 use crate::member::Member;
 
 /// Starts the domain of an application's limits, before the application's name.
@@ -28,6 +32,8 @@ pub(crate) const DOMAIN_PREFIX: &str = "code:";
 pub(crate) struct Declaration {
     application: String,
     limits: Vec<Limit>,
+    #[serde(default)]
+    renews: bool,
 }
 
 /// The options of a rule that code may state.
@@ -66,8 +72,16 @@ impl Limit {
     }
 }
 
-/// Each limit and its rule, by its domain and name.
-type Limits = BTreeMap<(String, String), (Limit, Rule)>;
+#[derive(Clone, Debug)]
+struct Known {
+    limit: Limit,
+    rule: Rule,
+    /// When it was last declared or renewed.
+    stated_at: Instant,
+}
+
+/// By domain and name.
+type Limits = BTreeMap<(String, String), Known>;
 
 /// The limits that a member has been told of.
 #[derive(Debug, Default)]
@@ -85,7 +99,7 @@ impl Declared {
     pub(crate) fn rules(&self) -> Vec<Rule> {
         self.limits()
             .values()
-            .map(|(_, rule)| rule.clone())
+            .map(|known| known.rule.clone())
             .collect()
     }
 }
@@ -100,11 +114,12 @@ impl Declaration {
             return Err("this gabiond takes no limits from code".to_owned());
         };
         let _turn = declared.turn.lock().await;
-        let before = declared.limits().clone();
-        let Some(after) = self.added_to(&before)? else {
+        let changes = self.changes(&mut declared.limits(), Instant::now())?;
+        if changes.is_empty() {
             return Ok(());
-        };
-        *declared.limits() = after;
+        }
+        let before = declared.limits().clone();
+        declared.limits().extend(changes);
         if let Err(error) = reloader
             .ask_and_wait("an application declared limits")
             .await
@@ -117,26 +132,67 @@ impl Declaration {
         Ok(())
     }
 
-    /// `None` if `known` has all these limits already.
-    fn added_to(self, known: &Limits) -> Result<Option<Limits>, String> {
+    /// Notes that the equal limits of `known` are in use, and returns the limits to put there.
+    fn changes(self, known: &mut Limits, now: Instant) -> Result<Limits, String> {
         let domain = format!("{DOMAIN_PREFIX}{}", self.application);
-        let mut all = known.clone();
-        let mut has_changed = false;
+        let mut changes = Limits::new();
+        let mut count = known.len();
         for limit in self.limits {
             let key = (domain.clone(), limit.name.clone());
-            if all.get(&key).is_some_and(|(same, _)| *same == limit) {
-                continue;
+            match known.get_mut(&key) {
+                Some(same) if same.limit == limit => {
+                    same.stated_at = now;
+                    continue;
+                }
+                Some(other) if self.renews && now < other.stated_at + DECLARED_LIMIT_LEASE => {
+                    continue;
+                }
+                Some(_) => {}
+                None => count += 1,
             }
-            let rule = limit.to_rule(&domain)?;
-            all.insert(key, (limit, rule));
-            has_changed = true;
-            if all.len() > DECLARED_LIMITS_MAX {
+            if count > DECLARED_LIMITS_MAX {
                 return Err(format!(
                     "a gabiond takes at most {DECLARED_LIMITS_MAX} limits from code; restart it to \
                      drop the limits that are no longer used"
                 ));
             }
+            let change = Known {
+                rule: limit.to_rule(&domain)?,
+                limit,
+                stated_at: now,
+            };
+            changes.insert(key, change);
         }
-        Ok(has_changed.then_some(all))
+        Ok(changes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_renewal_replaces_only_a_limit_that_nobody_uses() {
+        let start = Instant::now();
+        let mut known = Limits::new();
+        for (second, rate, renews, in_force) in [
+            (0, "10r/d", false, "10r/d"),
+            (1, "30r/d", false, "30r/d"),
+            (10, "10r/d", true, "30r/d"),
+            (25, "30r/d", true, "30r/d"),
+            (54, "10r/d", true, "30r/d"),
+            (55, "10r/d", true, "10r/d"),
+        ] {
+            let limits = json!([{"name": "cart", "by": "key", "rate": rate}]);
+            let body = json!({"application": "shop", "limits": limits, "renews": renews});
+            let declaration: Declaration = serde_json::from_value(body).unwrap();
+            let now = start + Duration::from_secs(second);
+            let changes = declaration.changes(&mut known, now).unwrap();
+            known.extend(changes);
+            let rate = known.values().next().unwrap().limit.rate.as_deref();
+            assert_eq!(rate, Some(in_force), "after {second} s");
+        }
     }
 }

@@ -146,6 +146,9 @@ pub(crate) const PEER_SERIES_MAX: usize = 64;
 
 /// The most limits that applications may declare.
 pub(crate) const DECLARED_LIMITS_MAX: usize = 2_000;
+
+/// How long a declared limit withstands the renewals of another release. Workers renew every 10 s.
+pub(crate) const DECLARED_LIMIT_LEASE: Duration = Duration::from_secs(30);
 /// How long an application's first request waits for the stored counts and those of the peers.
 pub(crate) const READY_WAIT: Duration = Duration::from_secs(2);
 

@@ -31,6 +31,7 @@ class Endpoint:
         """Whether it has timed out, and has not answered since. Calls do not wait for it then."""
         self.declared_limits = 0
         """How many of the application's limits it has been sent."""
+        self.renew_at_s = float("inf")
         _all.add(self)
 
     def __del__(self) -> None:

@@ -15,6 +15,8 @@ from ._sidecar import Sidecar
 RETRY_PAUSE_S = 0.02
 # A gabiond that is ready can still be stopped before the call reaches it.
 JOINS_MAX = 3
+# gabiond lets a renewal replace another release's limit once that has not been renewed for 30 s.
+RENEWAL_INTERVAL_S = 10
 COUNTING_PATHS = ("/check", "/finish")
 
 Urls = str | Sequence[str] | None
@@ -76,6 +78,8 @@ class Service:
                 try:
                     if needs_limits and endpoint.declared_limits != len(self.limits):
                         await self._declare(link, endpoint, timeout_s)
+                    elif needs_limits and time.monotonic() > endpoint.renew_at_s:
+                        await self._declare(link, endpoint, timeout_s, renews=True)
                     reply = await link.call(endpoint, path, body, timeout_s)
                     if reply[0] == 404 and needs_limits:
                         # It has restarted, and so has lost the limits.
@@ -112,9 +116,13 @@ class Service:
             if give_up_at_s is None:
                 give_up_at_s = time.monotonic() + timeout_s
 
-    async def _declare(self, link: Link, endpoint: Endpoint, timeout_s: float) -> None:
+    async def _declare(
+        self, link: Link, endpoint: Endpoint, timeout_s: float, *, renews: bool = False
+    ) -> None:
         limits = list(self.limits.values())
-        body = json.dumps({"application": self.name, "limits": limits})
+        renewal = {"renews": True} if renews else {}
+        body = json.dumps({"application": self.name, "limits": limits} | renewal)
+        endpoint.renew_at_s = time.monotonic() + RENEWAL_INTERVAL_S
         try:
             status, answer = await link.call(endpoint, "/limits", body, timeout_s)
         except CallFailed as error:
@@ -122,6 +130,6 @@ class Service:
             if error.is_silence:
                 raise Silent(timeout_s, was_sent=False) from None
             raise (CallFailed(str(error)) if error.may_have_counted else error) from None
-        if status != 200:
+        if status != 200 and not renews:
             raise Refused(f"the limits were refused: {answer.get('error')}")
         endpoint.declared_limits = len(limits)

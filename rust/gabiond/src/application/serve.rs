@@ -76,15 +76,27 @@ impl Application {
     /// another policy sends SIGUSR1, and waits to be let in again.
     pub(crate) async fn serve_workers(&self, member: &Member, reloads: &Reloads) -> io::Result<()> {
         let mut new_policies = signal(SignalKind::user_defined1())?;
+        let mut policy = self.policy();
         loop {
             member.wait_until_ready(READY_WAIT).await;
             File::create(self.file("ready"))?;
             tokio::select! {
                 ended = self.outlast_workers() => return ended,
-                _ = new_policies.recv() => {
-                    // A refusal is logged, and leaves the former policy in effect.
-                    let _ = reloads.ask_and_wait("a worker has another policy").await;
-                }
+                _ = new_policies.recv() => {}
+                () = self.outlast_policy(policy.as_deref()) => {}
+            }
+            policy = self.policy();
+            // A refusal is logged, and leaves the former policy in effect.
+            let _ = reloads.ask_and_wait("a worker has another policy").await;
+        }
+    }
+
+    /// Returns when the workers have another policy, as they do once a canary has stopped.
+    async fn outlast_policy(&self, loaded: Option<&Path>) {
+        loop {
+            tokio::time::sleep(WATCH_INTERVAL).await;
+            if self.policy().is_some_and(|policy| Some(&*policy) != loaded) {
+                return;
             }
         }
     }
