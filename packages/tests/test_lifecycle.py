@@ -7,6 +7,7 @@ import signal
 import sys
 import textwrap
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 
 from servers import App, Gabiond, Site, get, gunicorn, is_running, uvicorn, wait_for
 
@@ -52,13 +53,17 @@ class Lifecycle(unittest.TestCase):
         os.kill(worker, signal.SIGKILL)
         wait_for("gabiond's exit", lambda: not is_running(daemon))
 
-    def test_a_deploy_to_a_new_folder_keeps_the_counts_and_brings_its_policy(self):
+    def release_that_denies(self):
         release = self.site.folder / "release"
         release.mkdir()
         for name in ("shop.py", "shop_flask.py", "shop_policy.yaml"):
             shutil.copy(self.site.folder / name, release)
         policy = release / "shop_policy.yaml"
         policy.write_text(policy.read_text() + "- {name: new, by: customer, mode: deny}\n")
+        return release
+
+    def test_a_deploy_to_a_new_folder_keeps_the_counts_and_brings_its_policy(self):
+        release = self.release_that_denies()
         old = self.flask()
         self.assertEqual(left(old), "2")
         new = self.flask("--chdir", release)
@@ -66,6 +71,21 @@ class Lifecycle(unittest.TestCase):
         old.stop()
         wait_for("the policy", lambda: new.get("/items/1", x_customer="acme").status == 429)
         self.assertEqual(left(new), "0")
+
+    def test_the_policy_of_a_canary_goes_with_it(self):
+        release = self.release_that_denies()
+        service = self.flask()
+        left(service)
+        canary = self.flask("--chdir", release)
+        self.assertEqual(canary.get("/items/1", x_customer="acme").status, 429)
+        canary.stop()
+        wait_for("the policy", lambda: service.get("/items/1", x_customer="acme").status == 200)
+
+    def test_greenlets_of_a_preloaded_worker_start_gabiond_together(self):
+        app = self.flask("--preload", "--worker-class", "gevent")
+        with ThreadPoolExecutor(20) as pool:
+            statuses = pool.map(lambda _: app.get("/limited", x_key="ann").status, range(20))
+        self.assertEqual(sorted(statuses), [200] * 3 + [429] * 17)
 
     def test_two_applications_stay_apart(self):
         apps = [self.flask(), self.flask(SHOP_NAME="blog")]

@@ -3,6 +3,7 @@
 import logging
 import subprocess
 import unittest
+from unittest import mock
 
 import flask
 import gabion
@@ -11,6 +12,7 @@ import gabion.flask
 from fastapi import FastAPI
 from fastapi.testclient import TestClient
 from gabion import _addresses
+from gabion._blocking import BlockingLink
 from gabion.testing import fresh_limits, no_limits
 from servers import PATIENCE_S, Site, pytest
 
@@ -78,7 +80,7 @@ class Limits(unittest.TestCase):
             ("burst needs exactly one rate", "1/second;5/minute", {"burst": 2}),
             ("must be a list", "5/minute", {"statuses": 401}),
             ("must be a list", "5/minute", {"methods": "POST"}),
-            ("must be a list", None, {"rules": "quota"}),
+            ("needs a policy", None, {"rules": ["quota"]}),
             ("must be a function", "5/minute", {"key": "user"}),
             ("two different limits", "6/minute", {"name": "taken"}),
             ("key_func", "5/minute", {"key_func": str}),
@@ -136,6 +138,28 @@ class Limits(unittest.TestCase):
         self.assertTrue(limiter.client.reset("mail", r"\x61nn"))
         self.assertFalse(limiter.client.reset("mail", r"\x61nn"))
         self.assertEqual(limiter.client.usage("mail", "ann").remaining, 3)
+
+    def test_a_wait_without_a_block_takes_its_turn(self):
+        limiter = gabion.Limiter("shop", timeout=PATIENCE_S)
+        limiter.declare("vendor", "1/day", burst=5)
+        limiter.client.wait("mailer", rules=["vendor"])
+        self.assertEqual(limiter.client.usage("vendor", "mailer").remaining, 4)
+        with self.assertRaisesRegex(ValueError, "no limit has the name 'vendr'"):
+            limiter.client.usage("vendr", "mailer")
+
+    def test_limits_in_use_are_renewed(self):
+        limiter = gabion.Limiter("shop", timeout=PATIENCE_S)
+        limiter.declare("mail", "10/day")
+        with mock.patch("gabion._service.RENEWAL_INTERVAL_S", 0):
+            limiter.client.usage("mail", "ann")
+        with (
+            mock.patch("gabion._service.RENEWAL_INTERVAL_S", float("inf")),
+            mock.patch.object(BlockingLink, "call", side_effect=BlockingLink().call) as call,
+        ):
+            limiter.client.usage("mail", "ann")
+            limiter.client.usage("mail", "ann")
+        sent = [(one.args[1], '"renews": true' in one.args[2]) for one in call.call_args_list]
+        self.assertEqual(sent, [("/limits", True), ("/usage", False), ("/usage", False)])
 
     def test_a_free_request_does_not_make_a_denied_cost_count(self):
         client = flask_client(bucket(5, cost=lambda request: int(request.headers["cost"])))

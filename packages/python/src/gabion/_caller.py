@@ -76,6 +76,8 @@ class Caller:
         """The question and the attributes for rules of the policy, or for limits from code."""
         limits = self.service.limits
         if not rules or rules[0] not in limits:
+            if rules and limits and isinstance(key, str | int):
+                raise ValueError(f"no limit has the name {rules[0]!r}, and a rule needs a dict")
             return Question(self.domain, rules, will_report=will_report), key
         # A limit with several rates has further rules, such as `login:2`.
         names = [name for name in limits if name in rules or name.rpartition(":")[0] in rules]

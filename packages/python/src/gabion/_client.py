@@ -1,7 +1,7 @@
 """The two clients, which differ only in how they wait."""
 
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from typing import Self
 
 from ._blocking import BlockingLink, run
@@ -95,7 +95,6 @@ class Client(BaseClient):
         """Clears a key's count, and returns whether it had one. It raises a GabionError."""
         return run(self._caller.reset(rule, attributes))
 
-    @contextmanager
     def wait(
         self,
         attributes: object,
@@ -103,12 +102,16 @@ class Client(BaseClient):
         cost: float = 1,
         rules: Sequence[str] | None = None,
         timeout: float | None = None,
-    ) -> Iterator[Decision]:
-        """Enters the block when it is the call's turn, and never without a verdict.
+    ) -> AbstractContextManager[Decision]:
+        """Returns when it is the call's turn, and never without a verdict.
 
         Raises a GabionError if the turn cannot come, or has not come within `timeout` seconds.
+        A `with` block gets the decision, and releases its slot.
         """
-        decision = run(self._caller.wait(attributes, cost, rules, timeout))
+        return self._finishing(run(self._caller.wait(attributes, cost, rules, timeout)))
+
+    @contextmanager
+    def _finishing(self, decision: Decision) -> Iterator[Decision]:
         try:
             yield decision
         finally:

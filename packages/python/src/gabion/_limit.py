@@ -1,8 +1,10 @@
 """One limit at one place of an application: what it asks gabiond about a request."""
 
+import copy
 from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
 from inspect import isawaitable
-from typing import Any
+from typing import Any, Self
 from urllib.parse import quote
 
 from ._caller import Caller, Question
@@ -48,6 +50,18 @@ class Limit:
         # Frameworks run the handler of GET for HEAD too.
         if self._methods and "GET" in self._methods:
             self._methods.add("HEAD")
+        self.needs_user = key is not None or callable(cost)
+        """Whether it calls a function, which may read what signing in adds to the request."""
+
+    @cached_property
+    def lenient(self) -> Self:
+        """This limit for a request that has not signed in. If `key` fails, the address counts."""
+        limit = copy.copy(self)
+        if self._key is not None:
+            limit._key = or_else(self._key, None)
+        if callable(self._cost):
+            limit._cost = or_else(self._cost, 1)
+        return limit
 
     def _with_key(self, request: Request, key: object) -> object:
         """The attributes of a request for which `key` has returned this."""
@@ -99,6 +113,23 @@ class Limit:
         return await request._resolve(response) if isawaitable(response) else response
 
 
+def or_else(function: Callable[[Any], Any], fallback: object) -> Callable[[Any], Any]:
+    async def awaited_or_else(result: Any) -> object:
+        try:
+            return await result
+        except Exception:
+            return fallback
+
+    def call(request: Any) -> object:
+        try:
+            result = function(request)
+        except Exception:
+            return fallback
+        return awaited_or_else(result) if isawaitable(result) else result
+
+    return call
+
+
 class PolicyLimit(Limit):
     """Asks the rules of a policy, with the request's standard attributes and those of `key`."""
 
@@ -138,7 +169,7 @@ class CodeLimit(Limit):
         return {"remote_address": request._counted_address(self._proxies)}
 
     def _of_preflight(self, request: Request) -> object:
-        return self._without_key(request) if self._key is None else SKIP
+        return self._with_key(request, None) if self._key else self._without_key(request)
 
     def _with_key(self, request: Request, key: object) -> object:
         if key is None or key == "":

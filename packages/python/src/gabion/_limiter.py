@@ -2,6 +2,7 @@
 
 import os
 import re
+import sys
 from collections.abc import Callable, Sequence
 from functools import cached_property
 from pathlib import Path
@@ -82,6 +83,8 @@ class Limiter:
                 f"a Limiter needs a name such as 'shop', of up to 40 letters, digits, _, . or -,"
                 f" not {name!r}"
             )
+        if not isinstance(enabled, bool):
+            raise TypeError(f"enabled must be True or False, not {enabled!r}")
         path = None if policy is None else Path(policy).absolute()
         self._service = Service(urls_of(url), token_of(token), name, path)
         self._service.is_enabled = enabled
@@ -92,6 +95,8 @@ class Limiter:
         self._on_denied = on_denied
         self._proxies = whole_number("proxies", proxies, 0, 100)
         self._is_started = False
+        self._places: dict[str, tuple[str, int]] = {}
+        """The file and line of the decorator that has each implied name."""
         self.client = Client._of(self._service, domain, timeout, on_error)
         """A client of the same gabiond, which also knows the limits from code by their names."""
         self._for_every_request: list[Limit] = []
@@ -186,6 +191,8 @@ class Limiter:
             rules = self._declare(name, "key" if key else "remote_address", options)
             kind = CodeLimit
             domain = domain_of_code(self._service.name)
+        elif self._service.policy is None and self._service.sidecar is not None:
+            raise ValueError("rules needs a policy: Limiter(name, policy=PATH)")
         else:
             self._routes_ask_policy = True
         question = Question(domain, rules, will_report=True)
@@ -199,10 +206,12 @@ class Limiter:
     ) -> Callable[[F], F]:
         # `@limiter.limit` without parentheses would otherwise replace its handler unnoticed.
         rule_options(rate, None, None, None)
+        frame = sys._getframe(2)
+        place = frame.f_code.co_filename, frame.f_lineno
 
         def decorate(handler: F) -> F:
             count = getattr(handler, LIMIT_COUNT, 0) + 1
-            name = name_of(handler) + (f"-{count}" if count > 1 else "")
+            name = self._implied_name(handler, count, place)
             wrapper: F = wrap(handler, self._limit(rate, implied_name=name, **options))
             setattr(wrapper, LIMIT_COUNT, count)
             if hasattr(handler, "__dict__"):
@@ -210,6 +219,14 @@ class Limiter:
             return wrapper
 
         return decorate
+
+    def _implied_name(self, handler: Any, count: int, place: tuple[str, int]) -> str:
+        """Handlers can have equal names, as they do below a decorator without `functools.wraps`."""
+        while True:
+            name = name_of(handler) + (f"-{count}" if count > 1 else "")
+            if self._places.setdefault(name, place) == place:
+                return name
+            count += 1
 
 
 def name_of(handler: Any) -> str:
@@ -221,6 +238,9 @@ def name_of(handler: Any) -> str:
         name = f"{type(instance).__module__}.{type(instance).__name__}.{handler.__name__}"
     elif owner is not None:
         name = f"{owner.__module__}.{owner.__name__}"
+    elif not handler.__qualname__.endswith(f".{handler.__name__}"):
+        # Flask renames the function that it makes of a class.
+        name = f"{handler.__module__}.{handler.__name__}"
     else:
         name = f"{handler.__module__}.{handler.__qualname__}".replace("<locals>.", "")
     return re.sub(r"[^A-Za-z0-9_.]", "_", name)[-190:].lstrip(".")

@@ -43,10 +43,14 @@ class Sidecar:
         self._name = name
         self._policy = ["--policy", str(policy)] if policy else []
         self._environment = environment
-        self._lock = threading.Lock()
+        self._locks: dict[int, threading.Lock] = {}
         self._failure = ""
         self._retry_at_s = float("-inf")
         _all.add(self)
+
+    def _lock(self) -> threading.Lock:
+        """Made at its first use in a process, since gevent patches locks only after the fork."""
+        return self._locks.setdefault(os.getpid(), threading.Lock())
 
     def _command(self, verb: str, *arguments: str) -> list[str] | None:
         program = os.environ.get("GABIOND") or shipped_program()
@@ -63,7 +67,7 @@ class Sidecar:
 
     def join(self, failed: Endpoint | None) -> None:
         """Starts gabiond unless it runs. `failed` is the endpoint that has refused a connection."""
-        with self._lock:
+        with self._lock():
             if self.endpoint is not None and self.endpoint is not failed:
                 return
             if time.monotonic() < self._retry_at_s:
@@ -94,7 +98,7 @@ class Sidecar:
 
     def leave(self) -> None:
         """If this is the last worker, it returns once gabiond has saved its counts and ended."""
-        with self._lock:
+        with self._lock():
             endpoint = self.endpoint
             self.endpoint = None
             command = self._command("leave", str(os.getpid())) if endpoint else None
@@ -107,7 +111,6 @@ class Sidecar:
 def _forget_parent() -> None:
     for sidecar in _all:
         sidecar.endpoint = None
-        sidecar._lock = threading.Lock()
 
 
 if hasattr(os, "register_at_fork"):

@@ -49,6 +49,9 @@ class Visit:
             caller, admission = self._admissions.pop()
             await caller.withdraw(admission)
 
+    def is_denied(self) -> bool:
+        return self.shown is not None and not self.shown.allowed
+
     def holds_slot(self) -> bool:
         return any(decision._holds_slot for _, decision in self._admissions)
 

@@ -1,7 +1,8 @@
 """Limits for FastAPI. Importing this module needs FastAPI.
 
-A dependency cannot see its route's response, so this module wraps the entry point of every FastAPI
-application. Limits therefore need no registration, which could be forgotten.
+A dependency cannot see its route's response, nor run both before and after the others. So this
+module wraps the entry point of every FastAPI application, and the step that runs dependencies.
+Limits therefore need no registration, which could be forgotten.
 """
 
 import functools
@@ -10,9 +11,12 @@ import weakref
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Unpack
 
-from fastapi import Depends, FastAPI, HTTPException, Response
+import fastapi.routing
+from fastapi import APIRouter, Depends, FastAPI, HTTPException, Request, Response
 from fastapi.requests import HTTPConnection
 from fastapi.routing import APIRoute
+from fastapi.staticfiles import StaticFiles
+from starlette.routing import Mount, Route
 
 from . import _limiter
 from ._caller import Caller
@@ -22,9 +26,14 @@ from ._limit import Cost, Key, Limit, OnDenied
 from ._limiter import EXEMPT, WRAPPER, LimiterOptions, LimitOptions
 from ._values import Descriptor
 from ._visit import VISIT
-from .asgi import AsgiRequest, Receive, Scope, Send, limit_of, see_through, with_lifespan
+from .asgi import App, AsgiRequest, Receive, Scope, Send, limit_of, see_through, with_lifespan
 
 __all__ = ["Limiter", "RateLimit", "by_address"]
+
+LIMITS = "_gabion_limits"
+"""The attribute of an application or a handler that has its limits."""
+PENDING = "gabion.pending"
+"""Where the scope has the limits for every request, until they are checked."""
 
 _limiters: weakref.WeakSet[Limiter] = weakref.WeakSet()
 
@@ -45,26 +54,15 @@ class Limiter(_limiter.Limiter):
             self.init_app(app)
 
     def init_app(self, app: FastAPI) -> None:
-        """Applies `default` and `policy` to the routes that `app` gets from now on."""
+        """Applies `default` and `policy` to `app`, and to the applications that it mounts."""
         self._has_app = True
-        if not self._for_every_request:
-            return
-        pages = (app.openapi_url, app.docs_url, app.redoc_url, app.swagger_ui_oauth2_redirect_url)
-        routes = routes_of(app.routes)
-        if any(isinstance(route, APIRoute) and route.path not in pages for route in routes):
-            raise ValueError("give the application to the Limiter before it gets its routes")
-        app.router.dependencies.append(Depends(self._check_every_request))
-
-    async def _check_every_request(self, request: HTTPConnection) -> None:
-        if not hasattr(request.scope.get("endpoint"), EXEMPT):
-            for limit in self._for_every_request:
-                await enforce(limit, request)
+        setattr(app, LIMITS, (*getattr(app, LIMITS, ()), *self._for_every_request))
 
     def limit[F: Callable[..., Any]](
         self, rate: str | None = None, **options: Unpack[LimitOptions]
     ) -> Callable[[F], F]:
-        """Limits one route, after its other dependencies. Write it below `@app.get(...)`."""
-        return self._decorator(with_dependency, rate, **options)
+        """Limits one route. Write it below `@app.get(...)`."""
+        return self._decorator(with_limit, rate, **options)
 
     def dependency(self, rate: str | None = None, **options: Unpack[LimitOptions]) -> Any:
         """A limit for `dependencies=[...]` of a router or a route. Its value is the decision."""
@@ -154,22 +152,79 @@ def dependency_of(limit: Limit) -> Any:
     return Depends(rate_limit)
 
 
-def with_dependency(handler: Callable[..., Any], limit: Limit) -> Callable[..., Any]:
-    """Gives the handler a last parameter, by which FastAPI runs the limit as a dependency."""
-    signature = inspect.signature(handler)
-    name = f"gabion_limit_{len(signature.parameters)}"
+def with_limit(handler: Callable[..., Any], limit: Limit) -> Callable[..., Any]:
+    """Marks a wrapper, since other routes may have the same handler."""
 
-    # FastAPI looks through `wraps` to see whether it must await or iterate the result.
-    @functools.wraps(handler)
+    # FastAPI looks through `wraps` to see whether it must iterate the result.
     def limited(*args: Any, **arguments: Any) -> Any:
-        arguments.pop(name, None)
         return handler(*args, **arguments)
 
-    added = inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=dependency_of(limit))
-    # Sorting is stable, and puts `**kwargs` last.
-    parameters = sorted([*signature.parameters.values(), added], key=lambda one: one.kind)
-    limited.__signature__ = signature.replace(parameters=parameters)  # type: ignore[attr-defined]
-    return limited
+    async def limited_async(*args: Any, **arguments: Any) -> Any:
+        return await handler(*args, **arguments)
+
+    wrapper = limited_async if inspect.iscoroutinefunction(handler) else limited
+    functools.update_wrapper(wrapper, handler)
+    setattr(wrapper, LIMITS, (limit, *getattr(handler, LIMITS, ())))
+    return wrapper
+
+
+def take_limits(scope: Scope) -> tuple[Limit, ...]:
+    """The limits of a request that has been routed."""
+    endpoint = scope.get("endpoint")
+    own: tuple[Limit, ...] = getattr(endpoint, LIMITS, ())
+    for_every_request: tuple[Limit, ...] = scope.pop(PENDING, ())
+    # A mounted application is the endpoint until one of its routes matches.
+    if own and isinstance(endpoint, FastAPI):
+        return for_every_request
+    return own if hasattr(endpoint, EXEMPT) else for_every_request + own
+
+
+def wrap_dependencies() -> None:
+    """Dependencies sign the user in, so a limit that needs the user runs after them.
+
+    It also runs if one of them fails. A wrong password would otherwise go uncounted.
+    """
+    routing: Any = fastapi.routing
+    solve = routing.solve_dependencies
+
+    @functools.wraps(solve)
+    async def solve_within_limits(*, request: HTTPConnection, **arguments: Any) -> Any:
+        later = []
+        for limit in take_limits(request.scope):
+            if limit.needs_user:
+                later.append(limit)
+            else:
+                await enforce(limit, request)
+        try:
+            solved = await solve(request=request, **arguments)
+        except Exception:
+            visit = request.scope.get(VISIT)
+            if visit is not None and not visit.is_denied():
+                for limit in later:
+                    await enforce(limit.lenient, request)
+            raise
+        for limit in later:
+            await enforce(limit.lenient if solved.errors else limit, request)
+        return solved
+
+    routing.solve_dependencies = solve_within_limits
+
+
+async def handle_within_limits(handle: App, scope: Scope, receive: Receive, send: Send) -> None:
+    if scope["type"] == "http":
+        for limit in take_limits(scope):
+            await enforce(limit.lenient, Request(scope))
+    await handle(scope, receive, send)
+
+
+def wrap_other_routes(app: FastAPI) -> None:
+    """Limits the requests that have no dependencies, except those for static files."""
+    app.router.default = functools.partial(handle_within_limits, app.router.default)
+    route: Any
+    for route in app.routes:
+        is_plain = isinstance(route, Route | Mount) and not isinstance(route, APIRoute)
+        if is_plain and not isinstance(route.app, FastAPI | APIRouter | StaticFiles):
+            route.handle = functools.partial(handle_within_limits, route.handle)
 
 
 def check_setup(app: FastAPI) -> None:
@@ -183,6 +238,16 @@ def check_setup(app: FastAPI) -> None:
             raise RuntimeError(
                 f"write @limiter.limit below the route's decorator of {endpoint.__qualname__}"
             )
+        for call in calls_of(getattr(route, "dependant", None)):
+            if hasattr(call, LIMITS):
+                raise RuntimeError(f"{call.__qualname__} is no route; use limiter.dependency")
+
+
+def calls_of(dependant: Any) -> Iterator[Any]:
+    """A route's dependencies, and theirs."""
+    for dependency in getattr(dependant, "dependencies", ()):
+        yield dependency.call
+        yield from calls_of(dependency)
 
 
 def routes_of(routes: Sequence[Any]) -> Iterator[Any]:
@@ -199,7 +264,10 @@ def wrap_entry_point() -> None:
     async def call_through(app: FastAPI, scope: Scope, receive: Receive, send: Send) -> None:
         if app.middleware_stack is None:
             check_setup(app)
+            wrap_other_routes(app)
             app.exception_handlers[OwnDenial] = OwnDenial.handle
+        if limits := getattr(app, LIMITS, None):
+            scope[PENDING] = scope.get(PENDING, ()) + limits
         if scope["type"] == "http" and VISIT not in scope:
             await see_through(functools.partial(call, app), scope, receive, send)
         elif scope["type"] == "lifespan":
@@ -211,3 +279,4 @@ def wrap_entry_point() -> None:
 
 
 wrap_entry_point()
+wrap_dependencies()
