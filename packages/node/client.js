@@ -9,7 +9,7 @@ const { GabionError, asFailure } = require('./errors.js');
 const { MAX_TIMEOUT_MS, checkOptions, checkRules, checkTimeout } = require('./options.js');
 const { remotePlaces } = require('./remote.js');
 const { shared } = require('./shared.js');
-const { attributeSetsOf, attributesOf, hitsOf } = require('./values.js');
+const { attributeSetsOf, attributesOf, hitsOf, isDescriptor } = require('./values.js');
 
 /** @import { Check } from './caller.js' */
 /** @import { Verdict } from './decision.js' */
@@ -156,6 +156,12 @@ class Client {
     checkTimeout(timeoutMs);
     const { domain, limits } = this.#caller;
     const fromCode = rules && limits?.select(rules, descriptors);
+    if (rules && limits && !fromCode && ![descriptors].flat().every(isDescriptor)) {
+      throw new TypeError(
+        `this Limiter has no limit named '${rules.join("' or '")}', and the rules of a policy ` +
+          'take attributes such as { user: 42 }',
+      );
+    }
     const target = fromCode ?? { domain, rules, attributes: attributeSetsOf(descriptors) };
     return { ...target, cost: hitsOf(cost) };
   }

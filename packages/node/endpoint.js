@@ -18,6 +18,7 @@ const { asFailure, Failure } = require('./errors.js');
 
 const MIN_PROBE_MS = 1000;
 const PROBE_PAUSE_MS = 100;
+const RENEWAL_INTERVAL_MS = 10_000;
 
 class Endpoint {
   /** Whether it has refused connections for a whole timeout, so that calls no longer wait. */
@@ -26,6 +27,7 @@ class Endpoint {
   silence;
   /** The number of limits from code that it has taken. */
   declaredCount = 0;
+  #renewAtMs = Infinity;
   #place;
   /** @type {Address | undefined} */
   #address;
@@ -56,6 +58,20 @@ class Endpoint {
       this.#declaration = { count: limits.count, done: this.#declare(limits, timeoutMs) };
     }
     return this.#declaration.done;
+  }
+
+  /**
+   * Sends the limits again if that is due, so that they replace those of a release that has gone.
+   * @param {Limits} limits
+   * @param {number} timeoutMs
+   */
+  renew(limits, timeoutMs) {
+    const nowMs = performance.now();
+    if (nowMs < this.#renewAtMs) return;
+    this.#renewAtMs = nowMs + RENEWAL_INTERVAL_MS;
+    const body = { ...limits.declaration(), renews: true };
+    // No call waits for it, and the next renewal makes up for a failure.
+    this.send({ path: '/limits', body, timeoutMs }).catch(() => {});
   }
 
   /**
@@ -105,6 +121,7 @@ class Endpoint {
     try {
       await this.send({ path: '/limits', body: limits.declaration(), timeoutMs });
       this.declaredCount = count;
+      this.#renewAtMs = performance.now() + RENEWAL_INTERVAL_MS;
     } catch (caught) {
       // The call that waits for this one has not been sent.
       const { kind, reason } = asFailure(caught);

@@ -122,14 +122,14 @@ class Limiter extends BaseLimiter {
    * @param {api.LimiterOptions} [options]
    */
   constructor(name, options) {
-    const application = new Application(name, options);
+    const application = new Application(name, options, 'app.use(limiter.middleware())');
     super(application);
     this.#application = application;
     this.#onDenied = options?.onDenied;
   }
 
   middleware() {
-    return middlewareOf(this.#application.guards, this.#onDenied, raiseDenial);
+    return middlewareOf(this.#application.applyToAll(), this.#onDenied, raiseDenial);
   }
 
   /**

@@ -12,7 +12,11 @@ declare module 'fastify' {
 
 type Arguments = [request: FastifyRequest, reply: FastifyReply];
 
-/** For `onRequest` or `preHandler`. It takes plain objects, and so fits a route of any type. */
+/**
+ * For `onRequest` or `preHandler`. It takes plain objects, and so fits a route of any type.
+ * With `rules`, or a function for `key` or `cost`, it runs after all other hooks of its route.
+ * If a hook answers first, the limit runs then, and its denial replaces that answer.
+ */
 export type LimitHook = (request: object, reply: object, done: (error?: Error) => void) => void;
 
 /** Sends the response to a denied request, or returns `false` to leave that to the Limiter. */
@@ -28,11 +32,6 @@ export interface LimiterOptions extends core.LimiterOptions<Arguments> {
 
 export type LimitOptions = core.LimitOptions<Arguments>;
 
-export interface PluginOptions {
-  /** When to check; `onRequest` by default. Choose `preHandler` if routes sign the user in. */
-  hook?: 'onRequest' | 'preValidation' | 'preHandler';
-}
-
 /**
  * Limits that all workers share. The name selects the application's counts.
  * A denial goes to the error handler, and handlers find the decision in `request.gabion`.
@@ -41,8 +40,8 @@ export class Limiter {
   constructor(name: string, options?: LimiterOptions);
   /** A client on the same gabiond. It takes a plain key for a limit from code. */
   readonly client: core.Client<core.Descriptors | core.Key>;
-  /** Applies `default` and `policy`. Register it after CORS and authentication. */
-  readonly plugin: FastifyPluginAsync<PluginOptions>;
+  /** Applies `default` and `policy`. Register it after CORS. */
+  readonly plugin: FastifyPluginAsync;
   /** Limits a route, such as to `5/minute` or `5/minute;100/day`. It works without the plugin. */
   limit(rate: string, options?: LimitOptions): LimitHook;
   limit(options: LimitOptions): LimitHook;

@@ -2,18 +2,31 @@
 'use strict';
 
 const { MISDIRECTED, RateLimitError, contentOf } = require('./denial.js');
+const { hookOf, skipLimits } = require('./fastify-routes.js');
+const { lenient } = require('./guards.js');
 const { HttpExchange, admit, keepStatus } = require('./http.js');
 const { Application, BaseLimiter } = require('./limiter.js');
 const { isOwnCall } = require('./passage.js');
 
 /** @import { FastifyInstance, FastifyReply, FastifyRequest } from 'fastify' */
 /** @import * as api from './fastify.js' */
+/** @import { Done, Step } from './fastify-routes.js' */
 /** @import { Guard, Hook } from './guards.js' */
 /** @import { Decision } from './index.js' */
 
 // A sender that no operator trusts, and the client that it claims to forward.
 const STRANGER = '203.0.113.1';
 const CLAIMED = '203.0.113.2';
+// They belong to the response that a denial replaces, or tell whether a password was right.
+const OWN_HEADERS = [
+  'content-encoding',
+  'content-length',
+  'content-type',
+  'etag',
+  'location',
+  'set-cookie',
+  'www-authenticate',
+];
 /** @type {WeakMap<FastifyInstance, boolean>} */
 const trustingServers = new WeakMap();
 
@@ -71,11 +84,15 @@ class FastifyExchange extends HttpExchange {
 /**
  * @param {Guard[]} guards
  * @param {api.OnDenied | undefined} onDenied
- * @returns {(request: FastifyRequest, reply: FastifyReply, done: (error?: Error) => void) => void}
+ * @returns {Step}
  */
-function hookOf(guards, onDenied) {
+function stepOf(guards, onDenied) {
+  const lenientGuards = guards.map(lenient);
+
   /** @type {(request: FastifyRequest, reply: FastifyReply, denial: Decision) => Promise<void>} */
   async function answerDenial(request, reply, denial) {
+    skipLimits(request);
+    for (const name of OWN_HEADERS) reply.removeHeader(name);
     reply.code(denial.status);
     if (onDenied && (await onDenied(request, reply, denial)) !== false) return;
     if (denial.body === undefined) {
@@ -86,18 +103,44 @@ function hookOf(guards, onDenied) {
     reply.header('content-type', type).send(Buffer.from(body));
   }
 
-  // A hook that does not call `done` ends the request's way to its handler.
-  return function gabion(request, reply, done) {
+  /** @type {(request: FastifyRequest, reply: FastifyReply, done: Done) => void} */
+  function run(request, reply, done) {
     const exchange = new FastifyExchange(request, reply);
-    if (isOwnCall(exchange)) return void reply.code(MISDIRECTED).send();
+    if (isOwnCall(exchange)) {
+      skipLimits(request);
+      return void reply.code(MISDIRECTED).send();
+    }
     const proceed = (/** @type {Decision | undefined} */ decision) => {
       if (!decision) return;
       request.gabion = decision;
-      if (decision.allowed) done();
-      else answerDenial(request, reply, decision).catch((error) => done(error || new Error()));
+      if (decision.allowed) return done();
+      answerDenial(request, reply, decision).catch((error) => done(error || new Error()));
     };
     admit(guards, exchange, proceed, done);
-  };
+  }
+
+  /** @type {Step['runAtEnd']} */
+  function runAtEnd(request, reply, done, discard) {
+    const proceed = (/** @type {Decision | undefined} */ decision) => {
+      if (decision) request.gabion = decision;
+      if (!decision || decision.allowed) return done();
+      discard();
+      answerDenial(request, reply, decision).catch((error) => {
+        reply.send(error instanceof Error ? error : new Error(String(error)));
+      });
+    };
+    admit(lenientGuards, new FastifyExchange(request, reply), proceed, done);
+  }
+
+  return { isLate: guards.some(isLate), run, runAtEnd };
+}
+
+/**
+ * Whether a check may depend on a hook that signs the user in.
+ * @param {Guard} guard
+ */
+function isLate({ key, cost, readsUser }) {
+  return key !== undefined || typeof cost === 'function' || readsUser === true;
 }
 
 class Limiter extends BaseLimiter {
@@ -109,16 +152,19 @@ class Limiter extends BaseLimiter {
    * @param {api.LimiterOptions} [options]
    */
   constructor(name, options) {
-    const application = new Application(name, options);
+    const application = new Application(name, options, 'app.register(limiter.plugin)');
     super(application);
     this.#application = application;
     this.#onDenied = options?.onDenied;
-    const limit = hookOf(application.guards, this.#onDenied);
-    /** @type {(app: FastifyInstance, options: api.PluginOptions) => Promise<void>} */
-    const plugin = async (app, { hook = 'onRequest' }) => {
-      app.addHook(/** @type {'onRequest'} */ (hook), limit);
+    /** @type {(app: FastifyInstance) => Promise<void>} */
+    const plugin = async (app) => {
+      const guards = application.applyToAll();
+      const late = guards.filter(isLate);
+      const early = guards.filter((guard) => !isLate(guard));
+      app.addHook('onRequest', hookOf(stepOf(early, this.#onDenied)));
+      if (late.length > 0) app.addHook('onRequest', hookOf(stepOf(late, this.#onDenied)));
     };
-    // The hook then applies to the routes of whoever registers the plugin.
+    // The hooks then apply to the routes of whoever registers the plugin.
     this.plugin = Object.assign(plugin, {
       [Symbol.for('skip-override')]: true,
       [Symbol.for('fastify.display-name')]: 'gabion',
@@ -130,7 +176,7 @@ class Limiter extends BaseLimiter {
    * @param {api.LimitOptions} [options]
    */
   limit(rate, options) {
-    return hookOf([this.#application.guardOf(rate, options)], this.#onDenied);
+    return hookOf(stepOf([this.#application.guardOf(rate, options)], this.#onDenied));
   }
 }
 

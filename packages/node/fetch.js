@@ -192,27 +192,26 @@ function wrapperOf(guards, onDenied) {
 class Limiter extends BaseLimiter {
   #application;
   #onDenied;
-  #wrapper;
 
   /**
    * @param {string} name
    * @param {api.LimiterOptions} [options]
    */
   constructor(name, options) {
-    const application = new Application(name, options);
+    const usage = 'app.use(limiter.middleware()) or limiter.wrap(handler)';
+    const application = new Application(name, options, usage);
     super(application);
     this.#application = application;
     this.#onDenied = options?.onDenied;
-    this.#wrapper = wrapperOf(application.guards, this.#onDenied);
   }
 
   /** @param {Parameters<ReturnType<typeof wrapperOf>>[0]} handler */
   wrap(handler) {
-    return this.#wrapper(handler);
+    return wrapperOf(this.#application.applyToAll(), this.#onDenied)(handler);
   }
 
   middleware() {
-    return this.#wrapper.middleware;
+    return wrapperOf(this.#application.applyToAll(), this.#onDenied).middleware;
   }
 
   /**

@@ -22,7 +22,7 @@ const { attributeSetsOf, attributesOf, hitsOf, isDescriptor, keyOf, textOf } =
 /**
  * One check. `describe` gets the result of `key`, and returns no attributes to skip the check.
  * @typedef {(exchange: Exchange, key: unknown, isPreflight: boolean) => Attributes[]} Describe
- * @typedef {Settings & { describe: Describe }} Guard
+ * @typedef {Settings & { describe: Describe, readsUser?: boolean }} Guard
  */
 
 /**
@@ -44,12 +44,17 @@ function isAbsent(key) {
 /**
  * Checks a limit from code.
  * @param {Settings} settings
+ * @param {boolean} hasStatuses
  */
-function limitGuard(settings) {
+function limitGuard(settings, hasStatuses) {
   const { caller, proxies } = settings;
   const hasKey = settings.key !== undefined;
-  return guardOf(settings, (exchange, key, isPreflight) => {
-    if ((hasKey && isPreflight) || (Array.isArray(key) && key.length === 0)) return [];
+  return guardOf(settings, (exchange, key) => {
+    if (Array.isArray(key) && key.length === 0) {
+      // The key of a login comes from its body, in which a guesser can put an empty list.
+      if (!hasStatuses) return [];
+      key = undefined;
+    }
     const address = addressOf(exchange, proxies);
     if (isAbsent(key)) warnOfAddress(exchange, address, proxies, caller.logger);
     /** @type {Attributes} */
@@ -65,7 +70,7 @@ function limitGuard(settings) {
  */
 function policyGuard(settings) {
   const { caller, proxies } = settings;
-  return guardOf(settings, (exchange, key, isPreflight) => {
+  const guard = guardOf(settings, (exchange, key, isPreflight) => {
     const address = addressOf(exchange, proxies);
     const route = exchange.route();
     const user = isPreflight ? undefined : exchange.user();
@@ -80,7 +85,7 @@ function policyGuard(settings) {
     if (isAbsent(key)) {
       // The rules are not known here, but nothing else tells such requests apart.
       if (isAbsent(user)) warnOfAddress(exchange, address, proxies, caller.logger);
-      if (settings.key && !isPreflight) known.key = known.address;
+      if (settings.key) known.key = known.address;
       return [known];
     }
     const list = Array.isArray(key) ? key : [key];
@@ -88,6 +93,7 @@ function policyGuard(settings) {
     if (!list.every(isDescriptor)) return [{ ...known, key: keyOf(key) }];
     return list.map((descriptor) => ({ ...known, ...attributesOf(descriptor) }));
   });
+  return { ...guard, readsUser: true };
 }
 
 /**
@@ -116,4 +122,19 @@ function hasAddress(attributes) {
   return attributes.address !== undefined || attributes.remote_address !== undefined;
 }
 
-module.exports = { descriptorGuard, limitGuard, policyGuard };
+/**
+ * The same check for a request that has ended early, and so may lack what the functions read.
+ * @param {Guard} guard
+ * @returns {Guard}
+ */
+function lenient(guard) {
+  const { key, cost } = guard;
+  const copy = { ...guard };
+  if (key) copy.key = (...request) => Promise.try(key, ...request).catch(() => undefined);
+  if (typeof cost === 'function') {
+    copy.cost = (...request) => Promise.try(cost, ...request).then(hitsOf).catch(() => 1);
+  }
+  return copy;
+}
+
+module.exports = { descriptorGuard, lenient, limitGuard, policyGuard };

@@ -2,7 +2,7 @@
 'use strict';
 
 const { setTimeout } = require('node:timers');
-const { inspect } = require('node:util');
+const { getCallSites, inspect } = require('node:util');
 
 const { Caller } = require('./caller.js');
 const { CALLER, CLIENT_OPTIONS, Client } = require('./client.js');
@@ -24,10 +24,22 @@ const LIMIT_OPTIONS = ['name', 'key', 'cost', 'burst', 'concurrency', 'statuses'
 // By then, an application has usually stated the limits of its routes.
 const JOIN_DELAY_MS = 100;
 
+/** The place in the application that has called the Limiter, for a method of Application. */
+function siteOfCaller() {
+  const { scriptName, lineNumber, columnNumber } = getCallSites(4).at(-1) ?? {};
+  // A test runner can load a module again under another query.
+  return `${scriptName?.split('?')[0]}:${lineNumber}:${columnNumber}`;
+}
+
 /** A Limiter's inner part, which makes the guards for the integrations. */
 class Application {
   /** @type {Guard[]} The checks of every request. */
-  guards = [];
+  #guards = [];
+  /** @type {Set<string>} The options that await `applyToAll`, until a warning has named them. */
+  #unapplied = new Set();
+  #usage;
+  #site;
+  #lacksRules;
   #limits;
   #key;
   #proxies;
@@ -35,8 +47,9 @@ class Application {
   /**
    * @param {string} name
    * @param {api.LimiterOptions<never[]> & { onDenied?: Hook }} options
+   * @param {string} [usage] The code that applies `default` and `policy` in the framework.
    */
-  constructor(name, options = {}) {
+  constructor(name, options = {}, usage) {
     if (typeof name !== 'string' || !NAME.test(name)) {
       throw new TypeError(
         "a Limiter needs the application's name, as in new Limiter('shop'): a letter and then " +
@@ -47,22 +60,38 @@ class Application {
     const { url, token, key, onDenied, proxies, enabled = true } = options;
     checkFunctions({ key, onDenied });
     checkCounts({ proxies }, 0);
+    if (typeof enabled !== 'boolean') {
+      throw new TypeError(`enabled must be true or false, not ${inspect(enabled)}`);
+    }
     const policy = pathOf(options.policy);
     const daemon = url || process.env.GABIOND_URL ? undefined : Daemon.of(name);
     const places = daemon ? [daemon] : remotePlaces(url, token);
     this.#limits = new Limits(name);
+    this.#usage = usage;
+    this.#site = siteOfCaller();
+    this.#lacksRules = enabled && daemon !== undefined && !policy;
     this.#key = key;
     this.#proxies = proxies;
     const caller = new Caller(places, options, { limits: this.#limits, policy, enabled });
     this.caller = caller;
     if (options.default !== undefined) {
-      this.guards.push(this.guardOf(options.default, { name: 'default' }));
+      this.#guards.push(this.#guardOf(options.default, { name: 'default' }, this.#site));
+      this.#unapplied.add('default');
     }
-    if (policy) this.guards.push(policyGuard({ caller, domain: caller.domain, key, proxies }));
+    if (policy) {
+      this.#guards.push(policyGuard({ caller, domain: caller.domain, key, proxies }));
+      this.#unapplied.add('policy');
+    }
     if (!enabled) return;
     daemon?.configure(policy);
     shared.policy = policy ?? shared.policy;
     setTimeout(() => this.#announce(), JOIN_DELAY_MS).unref();
+  }
+
+  /** Returns the checks of every request, for an integration that will apply them. */
+  applyToAll() {
+    this.#unapplied.clear();
+    return this.#guards;
   }
 
   /**
@@ -71,6 +100,30 @@ class Application {
    * @param {LimitOptions} [laterOptions]
    */
   guardOf(rateOrOptions, laterOptions = {}) {
+    const guard = this.#guardOf(rateOrOptions, laterOptions, `${this.#site} ${siteOfCaller()}`);
+    const { describe } = guard;
+    guard.describe = (exchange, key, isPreflight) => {
+      if (this.#unapplied.size > 0) this.#warnOfUnapplied();
+      guard.describe = describe;
+      return describe(exchange, key, isPreflight);
+    };
+    return guard;
+  }
+
+  #warnOfUnapplied() {
+    const options = [...this.#unapplied].join(' and ');
+    this.#unapplied.clear();
+    const { logger } = this.caller;
+    logger.warn(`gabion: no request meets the Limiter's ${options}; add ${this.#usage}`);
+  }
+
+  /**
+   * @param {string | LimitOptions} rateOrOptions
+   * @param {LimitOptions} laterOptions
+   * @param {string} site
+   * @returns {Guard}
+   */
+  #guardOf(rateOrOptions, laterOptions, site) {
     const hasRate = typeof rateOrOptions !== 'object';
     const rate = hasRate ? rateOrOptions : undefined;
     const options = hasRate ? laterOptions : rateOrOptions;
@@ -78,13 +131,19 @@ class Application {
     const { key = this.#key, cost, rules, ...terms } = options;
     const settings = { caller: this.caller, key, cost, proxies: this.#proxies };
     if (rules === undefined) {
-      const names = this.#limits.add(rate, terms, key ? 'key' : 'remote_address');
-      return limitGuard({ ...settings, domain: this.#limits.domain, rules: names });
+      const names = this.#limits.add(rate, terms, key ? 'key' : 'remote_address', site);
+      const { domain } = this.#limits;
+      return limitGuard({ ...settings, domain, rules: names }, terms.statuses !== undefined);
     }
     checkRules(rules);
     if ([rate, ...Object.values(terms)].some((value) => value !== undefined)) {
       throw new TypeError('rules names rules of the policy, so only key and cost go with it');
     }
+    // A test can supply the policy.
+    if (this.#lacksRules && !shared.isTest) {
+      throw new TypeError('rules names rules of a policy, so give the Limiter a policy or a url');
+    }
+    this.#unapplied.delete('policy');
     return policyGuard({ ...settings, domain: this.caller.domain, rules });
   }
 

@@ -5,6 +5,7 @@ const { inspect, isDeepStrictEqual } = require('node:util');
 
 const { checkCounts } = require('./options.js');
 const { ratesOf } = require('./rates.js');
+const { shared } = require('./shared.js');
 const { keyOf } = require('./values.js');
 
 /**
@@ -71,8 +72,9 @@ class Limits {
    * @param {unknown} rate
    * @param {Terms} terms
    * @param {Rule['by']} by
+   * @param {string} site The place in the code that states it.
    */
-  add(rate, terms, by) {
+  add(rate, terms, by, site) {
     checkTerms(rate, terms);
     const { burst, concurrency } = terms;
     const rates = rate === undefined ? [] : ratesOf(rate);
@@ -80,7 +82,7 @@ class Limits {
     const statuses = terms.statuses && [...new Set([...terms.statuses, CLIENT_LEFT])].sort();
     const parts = rates.map((part) => part.name);
     if (concurrency) parts.push(`${concurrency}-at-once`);
-    const name = terms.name ?? this.#freeName(parts.join('-and-'));
+    const name = terms.name ?? this.#freeName(parts.join('-and-'), site);
     /** @type {Rule[]} */
     const rules = rates.map((part) => ({ name, by, rate: part.rate, burst, statuses }));
     if (concurrency) rules.push({ name, by, concurrency });
@@ -118,11 +120,18 @@ class Limits {
     return (this.#rules.get(name.split(':')[0]) ?? []).filter((rule) => rule.name === name);
   }
 
-  /** @param {string} stem */
-  #freeName(stem) {
-    let name = stem;
-    for (let number = 2; this.#rules.has(name); number += 1) name = `${stem}-${number}`;
-    return name;
+  /**
+   * A name that no other limit of the application has in this process. Code that runs again with a
+   * new Limiter, as the factory of an application does, gets the names that it had before.
+   * @param {string} stem
+   * @param {string} site
+   */
+  #freeName(stem, site) {
+    for (let number = 1; ; number += 1) {
+      const name = number === 1 ? stem : `${stem}-${number}`;
+      if (this.#rules.has(name)) continue;
+      if (shared.impliedNames.getOrInsert(`${this.domain} ${name}`, site) === site) return name;
+    }
   }
 }
 

@@ -14,6 +14,8 @@ const initial = {
   daemons: new Map(),
   /** @type {Set<Daemon>} Those to leave at the exit. */
   joined: new Set(),
+  /** @type {Map<string, string>} The place in the code that has each implied name of a limit. */
+  impliedNames: new Map(),
   watchesExit: false,
   /** @type {WeakMap<Decision, Ticket>} The decisions that await a `finish`. */
   unfinished: new WeakMap(),

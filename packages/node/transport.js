@@ -126,6 +126,7 @@ function attemptAt(endpoint, call) {
  */
 async function attemptWithLimits(endpoint, call, limits) {
   if (endpoint.declaredCount === limits.count) {
+    endpoint.renew(limits, call.timeoutMs);
     try {
       return await endpoint.send(call);
     } catch (caught) {

@@ -93,10 +93,10 @@ class Contract:
         self.assertEqual(self.statuses(2, "/three", x_user=self.key, x_cost="4"), [429] * 2)
         self.assertEqual(self.statuses(7, "/open", x_user=self.key), [200] * 6 + [429])
 
-    def test_a_preflight_counts_under_no_user_s_key(self):
+    def test_a_preflight_counts_by_address_and_under_no_user_s_key(self):
         headers = {"x-key": self.key, "x-user": self.key, "access-control-request-method": "GET"}
-        for _ in range(7):
-            self.assertEqual(get(self.app.address, "/three", "OPTIONS", **headers).status, 200)
+        statuses = [get(self.app.address, "/three", "OPTIONS", **headers).status for _ in range(7)]
+        self.assertEqual(statuses, [200] * 3 + [429] * 4)
         self.assertEqual(self.statuses(3, "/three", x_user=self.key), [200] * 3)
 
     def test_only_failed_logins_count(self):

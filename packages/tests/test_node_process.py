@@ -1,4 +1,4 @@
-"""Tests how a Node process starts and leaves its own gabiond, and runs node_checks.mjs."""
+"""Tests how a Node process starts and leaves its own gabiond, and runs the checks in Node."""
 
 import fcntl
 import os
@@ -39,6 +39,16 @@ class NodeProcess(unittest.TestCase):
         self.assertEqual(process.child.wait(PATIENCE_S), 0, process.log())
         self.assertRegex(process.log(), "pass [1-9]")
         self.assertEqual(list(self.site.folder.glob("state/apps/*/ports")), [])
+
+    def test_the_checks_of_fastify_s_hooks_pass(self):
+        process = Process(self.site, ["node", "node_fastify_checks.mjs"], {"GABIOND_URL": ""})
+        self.assertEqual(process.child.wait(PATIENCE_S), 0, process.log())
+        self.assertRegex(process.log(), "pass [1-9]")
+
+    def test_rules_need_a_policy_or_a_url(self):
+        process = self.start(SCRIPT.replace("'9/year'", "{ rules: ['per-user'] }"))
+        self.assertEqual(process.child.wait(PATIENCE_S), 1)
+        self.assertIn("give the Limiter a policy or a url", process.log())
 
     def test_every_kind_of_exit_waits_until_the_counts_are_saved(self):
         own_listener = "process.once('SIGTERM', () => setTimeout(() => process.exit(7), 20));"

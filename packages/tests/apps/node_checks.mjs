@@ -4,6 +4,8 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 import { once } from 'node:events';
 import { cpSync, readdirSync } from 'node:fs';
 import { createRequire } from 'node:module';
+import { createServer } from 'node:net';
+import { createInterface } from 'node:readline';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 
@@ -37,6 +39,7 @@ test('a mistake in a limit throws at once', () => {
   }
   assert.throws(() => new Limiter({ default: '5/minute' }), /needs the application's name/);
   assert.throws(() => new Limiter('shop', { windowMs: 1 }), /unknown option 'windowMs'/);
+  assert.throws(() => new Limiter('shop', { enabled: 'false' }), /true or false/);
   assert.throws(() => limiter.limit({}), /needs a rate/);
   assert.throws(() => limiter.limit('1/day', { key: 'user' }), /key must be a function/);
   assert.throws(() => limiter.limit('1/day', { rules: ['a'] }), /only key and cost/);
@@ -46,6 +49,68 @@ test('a mistake in a limit throws at once', () => {
   limiter.limit('1 per day', { name: 'same' });
   assert.throws(() => limiter.limit('2/day', { name: 'same' }), /with other options/);
   assert.throws(() => new Limiter('shop', { policy: 'absent.yaml' }), GabionError);
+});
+
+test('implied names are unique in an application, and stay when it is built again', () => {
+  const build = () => {
+    const first = new Limiter('names');
+    const second = new Limiter('names');
+    return [first, second, first].map((limiter) => limiter.limit('2/hour'));
+  };
+  const names = ['2-per-hour', '2-per-hour-2', '2-per-hour-3'];
+  assert.deepEqual(build(), names);
+  assert.deepEqual(build(), names);
+  assert.equal(new Limiter('names').limit('2/hour'), '2-per-hour-4');
+  assert.equal(new Limiter('other').limit('2/hour'), '2-per-hour');
+});
+
+test('a plain key under an unknown name is an error that has the name', async () => {
+  const { client } = new Limiter('shop');
+  await assert.rejects(client.usage('logn', 'ann'), /no limit named 'logn'/);
+  await assert.rejects(client.reset('logn', ['ann', 7]), /no limit named 'logn'/);
+  await assert.rejects(client.wait('ann', { rules: ['logn'] }), /no limit named 'logn'/);
+});
+
+test('limits are renewed once in ten seconds, and a refusal fails no request', async (t) => {
+  const renewals = [];
+  let knowsLimits = false;
+  const answerOf = (path, { renews }) => {
+    if (path === '/limits') {
+      renewals.push(renews);
+      if (renews) return '400 {"code":"invalid_request","error":"unknown field"}';
+      knowsLimits = true;
+    }
+    if (!knowsLimits) return '404 {"code":"unknown_rule","error":"unknown rule"}';
+    return '200 {"allowed":true,"headers":{}}';
+  };
+  const server = createServer(async (socket) => {
+    await once(socket, 'data');
+    socket.write('HTTP/1.1 101 Switching Protocols\r\nupgrade: gabion\r\n\r\n');
+    createInterface(socket).on('line', (line) => {
+      const [, id, path, body] = /^(\d+) (\S+) (.*)/.exec(line) ?? [];
+      socket.write(id ? `${id} ${answerOf(path, JSON.parse(body))}\n` : '\n');
+    });
+  });
+  const limiter = new Limiter('renewed', { url: await listening(t, server), onError: 'deny' });
+  t.after(() => limiter.client.close());
+  const rules = [limiter.limit('9/year')];
+  let nowMs = Math.ceil(performance.now());
+  t.mock.method(performance, 'now', () => nowMs);
+  const renewalsAfter = async (ms) => {
+    nowMs += ms;
+    const calls = [1, 2, 3].map((key) => limiter.client.check(key, { rules }));
+    for (const decision of await Promise.all(calls)) assert.equal(decision.allowed, true);
+    return renewals.splice(0);
+  };
+  assert.deepEqual(await renewalsAfter(0), [undefined]);
+  for (let round = 0; round < 2; round += 1) {
+    assert.deepEqual(await renewalsAfter(9999), []);
+    assert.deepEqual(await renewalsAfter(1), [true]);
+  }
+  knowsLimits = false;
+  assert.deepEqual(await renewalsAfter(0), [undefined]);
+  limiter.limit('8/year');
+  assert.deepEqual(await renewalsAfter(10_000), [undefined]);
 });
 
 test('each test has fresh counts, or no limits, and leaves no state', async () => {
@@ -150,6 +215,48 @@ describe('with one gabiond', () => {
     }
     await handler(request({ method: 'HEAD' }));
     await until(async () => (await used()) === 0);
+  });
+
+  test('a default or a policy that no request meets is reported once', async (t) => {
+    const frameworks = [
+      [ExpressLimiter, (limiter) => limiter.middleware(), async (limit) => {
+        await fetch(await listening(t, express().use(limit)));
+      }],
+      [FetchLimiter, (limiter) => limiter.wrap(), (limit) => {
+        return limit(() => new Response())(request());
+      }],
+      [FastifyLimiter, (limiter) => Fastify().register(limiter.plugin), (onRequest) => {
+        return Fastify().get('/', { onRequest }, async () => '').inject('/');
+      }],
+    ];
+    const own = { name: 'own', concurrency: 99 };
+    const cases = [
+      [{ default: '9/year' }, own, false, ['default']],
+      [{ default: '9/year' }, own, true, []],
+      [{ policy: 'policy.json' }, own, false, ['policy']],
+      [{ policy: 'policy.json' }, { rules: ['per-user'] }, false, []],
+    ];
+    for (const [Class, apply, serve] of frameworks) {
+      for (const [options, terms, isApplied, expected] of cases) {
+        const named = [];
+        const warn = (text) => named.push(...(/Limiter's (\w+); add/.exec(text)?.slice(1) ?? []));
+        const limiter = new Class('unapplied', { ...options, logger: { warn } });
+        if (isApplied) await apply(limiter);
+        await serve(limiter.limit(terms));
+        await serve(limiter.limit(terms));
+        assert.deepEqual(named, expected);
+      }
+    }
+  });
+
+  test('an empty list as the key skips a limit, unless that has statuses', async () => {
+    const limiter = new FetchLimiter('empty', { key: () => [], logger: quiet });
+    for (const [name, statuses, last] of [['plain', undefined, 401], ['login', [401], 429]]) {
+      const limit = limiter.limit('1/year', { name, statuses });
+      const handler = limit(() => new Response(null, { status: 401 }));
+      await handler(request());
+      assert.equal((await handler(request())).status, last);
+    }
   });
 
   test("Fastify's inject releases a slot without the plugin", async () => {

@@ -36,7 +36,7 @@ export function inExpress() {
 export function inFastify() {
   const limiter = new FastifyLimiter('shop', { onDenied: (_, reply) => reply.send('later') });
   const onRequest = limiter.limit({ concurrency: 2, key: (request) => request.ip });
-  const app = Fastify().register(limiter.plugin, { hook: 'preHandler' });
+  const app = Fastify().register(limiter.plugin);
   app.get<{ Params: Customer }>('/:id', { onRequest, preHandler: [onRequest] }, async (request) => {
     return [request.params.id satisfies string, request.gabion?.remaining];
   });
