@@ -126,7 +126,7 @@ export class Client<Subject = Descriptors> {
 
 /**
  * Returns the key of a limit from code, or further attributes for a policy. Without a value, the
- * request counts by its address. An empty list skips the check.
+ * request counts by its address. An empty list skips the check, unless it has `statuses`.
  */
 export type KeyFunction<Request extends unknown[]> = (
   ...request: Request
