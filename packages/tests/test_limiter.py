@@ -110,6 +110,8 @@ class Limits(unittest.TestCase):
         limited = [200, 429]
         expected = {"none": limited, "empty": [429] * 2, "skip": [200] * 2}
         self.assertEqual(got, expected | {"zero": limited, "pair": limited})
+        login = flask_client(bucket(1, name="login", key=lambda _: [], statuses=[200]))
+        self.assertEqual(statuses(login, 2), limited)
 
     def test_an_untrusted_proxy_is_reported_once_and_a_trusted_proxy_names_the_client(self):
         with self.assertLogs(log) as logs:

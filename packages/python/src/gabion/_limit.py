@@ -165,6 +165,9 @@ class PolicyLimit(Limit):
 class CodeLimit(Limit):
     """A limit that the code states. It counts by `key` if it has one, and else by the address."""
 
+    may_skip = True
+    """False for a login, whose JSON body could supply the empty list as the key."""
+
     def _without_key(self, request: Request) -> object:
         return {"remote_address": request._counted_address(self._proxies)}
 
@@ -172,7 +175,7 @@ class CodeLimit(Limit):
         return self._with_key(request, None) if self._key else self._without_key(request)
 
     def _with_key(self, request: Request, key: object) -> object:
-        if key is None or key == "":
+        if key is None or key == "" or (not self.may_skip and key == SKIP):
             address = request._counted_address(self._proxies)
             return {"key": address, "remote_address": address}
         if type(key) is not str:

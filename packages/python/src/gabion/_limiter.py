@@ -196,7 +196,10 @@ class Limiter:
         else:
             self._routes_ask_policy = True
         question = Question(domain, rules, will_report=True)
-        return kind(self._caller(), question, key, cost, self._on_denied, self._proxies, methods)
+        limit = kind(self._caller(), question, key, cost, self._on_denied, self._proxies, methods)
+        if isinstance(limit, CodeLimit):
+            limit.may_skip = not statuses
+        return limit
 
     def _decorator[F: Callable[..., Any]](
         self,

@@ -188,7 +188,9 @@ def wrap_dependencies() -> None:
     solve = routing.solve_dependencies
 
     @functools.wraps(solve)
-    async def solve_within_limits(*, request: HTTPConnection, **arguments: Any) -> Any:
+    async def solve_within_limits(*, request: HTTPConnection | None, **arguments: Any) -> Any:
+        if request is None:  # the dependencies of the lifespan
+            return await solve(request=request, **arguments)
         later = []
         for limit in take_limits(request.scope):
             if limit.needs_user:
