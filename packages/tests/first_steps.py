@@ -9,7 +9,6 @@ import shutil
 import subprocess
 import sys
 import time
-from pathlib import Path
 
 from servers import GUIDE, HERE, App, Site, get, guide_block, is_running, node, uvicorn, wait_for
 

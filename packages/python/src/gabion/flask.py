@@ -41,7 +41,9 @@ class Limiter(_limiter.Limiter):
             check = functools.partial(self._check_after, app.preprocess_request, app, later)
             app.preprocess_request = check  # type: ignore[method-assign]
 
-    def _check_after(self, sign_in: Callable[[], Any], app: flask.Flask, limits: list[Limit]) -> Any:
+    def _check_after(
+        self, sign_in: Callable[[], Any], app: flask.Flask, limits: list[Limit]
+    ) -> Any:
         """The limits also count a request that `sign_in` ends, such as one with a wrong token."""
 
         def check_refused() -> Any:
