@@ -153,6 +153,12 @@ class Flask(unittest.TestCase):
         self.assertEqual(statuses(self.client, "/exempt/", 4), [200] * 4)
         self.assertEqual(statuses(self.client, "/limited/"), LIMITED)
 
+    def test_a_preflight_that_flask_answers_uses_up_no_limit_with_a_key(self):
+        self.limiter(default=TWO, key=lambda request: request.headers["user"])
+        self.app.get("/")(lambda: "")
+        got = statuses(self.client, method="options", access_control_request_method="GET")
+        self.assertEqual(got, [200] * 3)
+
     def test_a_preflight_counts_by_address_under_a_limit_with_a_key(self):
         limit = self.limiter().limit(TWO, key=lambda request: request.headers["user"])
         self.app.route("/", methods=["GET", "OPTIONS"])(limit(lambda: ""))

@@ -172,7 +172,10 @@ class CodeLimit(Limit):
         return {"remote_address": request._counted_address(self._proxies)}
 
     def _of_preflight(self, request: Request) -> object:
-        return self._with_key(request, None) if self._key else self._without_key(request)
+        if self._key is None:
+            return self._without_key(request)
+        # The users behind one address would otherwise share a limit that is meant for each.
+        return self._with_key(request, None) if request._reaches_handler() else SKIP
 
     def _with_key(self, request: Request, key: object) -> object:
         if key is None or key == "" or (not self.may_skip and key == SKIP):

@@ -56,6 +56,10 @@ class Request:
     def _is_preflight(self) -> bool:
         return self.method == "OPTIONS" and "access-control-request-method" in self.headers
 
+    def _reaches_handler(self) -> bool:
+        """False for a preflight that the framework answers after the limits."""
+        return True
+
     def _is_own_call(self) -> bool:
         """Whether this package has taken the application for gabiond."""
         is_upgrade = self.headers.get("upgrade") == UPGRADE_NAME

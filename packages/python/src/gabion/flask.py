@@ -118,6 +118,9 @@ class FlaskRequest(WsgiRequest):
         rule = self._request.url_rule
         return rule.rule if rule else None
 
+    def _reaches_handler(self) -> bool:
+        return not getattr(self._request.url_rule, "provide_automatic_options", False)
+
     def _user(self) -> object:
         flask_login = sys.modules.get("flask_login")
         if flask_login is None or not hasattr(flask.current_app, "login_manager"):
