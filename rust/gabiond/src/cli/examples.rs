@@ -36,6 +36,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("usage", "Show what alice has used under the rule per-user", "usage per-user alice"),
     ("usage", "Export the last period of every customer", "usage --lookup plan --previous --csv"),
     ("keygen", "Write gossip.keys and counters.secret", "keygen /etc/gabion"),
+    ("app", "Validate the policy of the application shop", "app check shop --policy limits.yaml"),
     ("licenses", "Print the notices", "licenses"),
     ("completions", "Print the script for bash to source", "completions bash"),
     ("man", "Print the main page", "man"),
