@@ -84,8 +84,8 @@ class Lifecycle(unittest.TestCase):
     def test_greenlets_of_a_preloaded_worker_start_gabiond_together(self):
         app = self.flask("--preload", "--worker-class", "gevent")
         with ThreadPoolExecutor(20) as pool:
-            statuses = pool.map(lambda _: app.get("/limited", x_key="ann").status, range(20))
-        self.assertEqual(sorted(statuses), [200] * 3 + [429] * 17)
+            statuses = pool.map(lambda _: app.get("/login", x_key="ann").status, range(20))
+        self.assertEqual(sorted(statuses), [401] * 2 + [429] * 18)
 
     def test_two_applications_stay_apart(self):
         apps = [self.flask(), self.flask(SHOP_NAME="blog")]
