@@ -1,7 +1,7 @@
 """What limits need to know about a request, which each integration reads only on demand."""
 
 from collections.abc import Awaitable, Mapping
-from typing import Any, ClassVar
+from typing import Any, ClassVar, overload
 lazy import asyncio
 
 from . import _addresses
@@ -10,6 +10,35 @@ from ._values import Descriptor
 
 OWN_CALL_STATUS = 421
 OWN_CALL_BODY = b"This is an application that gabiond limits, and not gabiond.\n"
+
+
+class LazyHeaders(Mapping[str, str]):
+    """Looks a name up in the server's own structure, and raises no exception to find it absent."""
+
+    __slots__ = ()
+
+    def _find(self, name: str) -> str | None:
+        raise NotImplementedError
+
+    @overload
+    def get(self, name: str, /) -> str | None: ...
+    @overload
+    def get[T](self, name: str, /, default: T) -> str | T: ...
+    def get(self, name: str, /, default: object = None) -> object:
+        value = self._find(name)
+        return default if value is None else value
+
+    def __contains__(self, name: object) -> bool:
+        return self._find(str(name)) is not None
+
+    def __getitem__(self, name: str) -> str:
+        value = self._find(name)
+        if value is None:
+            raise KeyError(name)
+        return value
+
+    def __len__(self) -> int:
+        return len(list(iter(self)))
 
 
 class Request:

@@ -1,16 +1,8 @@
 """ASGI middleware, for Starlette and any other ASGI application."""
 
 import asyncio
-from collections.abc import (
-    Awaitable,
-    Callable,
-    Iterable,
-    Iterator,
-    Mapping,
-    MutableMapping,
-    Sequence,
-)
-from typing import Any, overload
+from collections.abc import Awaitable, Callable, Iterable, Iterator, MutableMapping, Sequence
+from typing import Any
 
 from . import _addresses
 from ._caller import Question
@@ -18,7 +10,7 @@ from ._client import AsyncClient
 from ._limit import Cost, Key, Limit, OnDenied
 from ._limiter import Limiter
 from ._lines import UPGRADE_PATH
-from ._request import OWN_CALL_BODY, OWN_CALL_STATUS, Request
+from ._request import OWN_CALL_BODY, OWN_CALL_STATUS, LazyHeaders, Request
 from ._visit import CLIENT_LEFT, VISIT, Visit
 
 __all__ = ["RateLimitMiddleware"]
@@ -147,7 +139,7 @@ def with_lifespan(send: Send, limiters: Iterable[Limiter]) -> Send:
     return send_last
 
 
-class Headers(Mapping[str, str]):
+class Headers(LazyHeaders):
     """Starlette reads the first of repeated headers, so a second must not change the key."""
 
     __slots__ = ("_pairs",)
@@ -155,31 +147,15 @@ class Headers(Mapping[str, str]):
     def __init__(self, pairs: Iterable[tuple[bytes, bytes]]) -> None:
         self._pairs = pairs
 
-    @overload
-    def get(self, name: str, /) -> str | None: ...
-    @overload
-    def get[T](self, name: str, /, default: T) -> str | T: ...
-    def get(self, name: str, /, default: object = None) -> object:
+    def _find(self, name: str) -> str | None:
         wanted = name.lower().encode()
         for own, value in self._pairs:
             if own == wanted:
                 return value.decode("latin-1")
-        return default
-
-    def __contains__(self, name: object) -> bool:
-        return self.get(str(name)) is not None
-
-    def __getitem__(self, name: str) -> str:
-        value = self.get(name)
-        if value is None:
-            raise KeyError(name)
-        return value
+        return None
 
     def __iter__(self) -> Iterator[str]:
         return iter({name.decode("latin-1"): None for name, _ in self._pairs})
-
-    def __len__(self) -> int:
-        return len(list(iter(self)))
 
 
 class AsgiRequest(Request):

@@ -1,15 +1,15 @@
 """WSGI middleware, for any WSGI application."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from http import HTTPStatus
-from typing import Any, overload
+from typing import Any
 from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
 
 from ._blocking import run
 from ._caller import Question
 from ._client import Client
 from ._limit import Cost, Key, Limit, OnDenied
-from ._request import OWN_CALL_BODY, OWN_CALL_STATUS, Request
+from ._request import OWN_CALL_BODY, OWN_CALL_STATUS, LazyHeaders, Request
 from ._visit import VISIT, Visit
 
 __all__ = ["RateLimitMiddleware"]
@@ -125,36 +125,20 @@ class SlotBody:
             run(self._visit.end())
 
 
-class Headers(Mapping[str, str]):
+class Headers(LazyHeaders):
     __slots__ = ("_environ",)
 
     def __init__(self, environ: WSGIEnvironment) -> None:
         self._environ = environ
 
-    @overload
-    def get(self, name: str, /) -> str | None: ...
-    @overload
-    def get[T](self, name: str, /, default: T) -> str | T: ...
-    def get(self, name: str, /, default: object = None) -> object:
+    def _find(self, name: str) -> str | None:
         name = name.upper().replace("-", "_")
-        return self._environ.get(name if name in UNPREFIXED else f"HTTP_{name}", default)
-
-    def __contains__(self, name: object) -> bool:
-        return self.get(str(name)) is not None
-
-    def __getitem__(self, name: str) -> str:
-        value = self.get(name)
-        if value is None:
-            raise KeyError(name)
-        return value
+        return self._environ.get(name if name in UNPREFIXED else f"HTTP_{name}")
 
     def __iter__(self) -> Iterator[str]:
         for name in self._environ:
             if name.startswith("HTTP_") or name in UNPREFIXED:
                 yield name.removeprefix("HTTP_").replace("_", "-").lower()
-
-    def __len__(self) -> int:
-        return len(list(iter(self)))
 
 
 class WsgiRequest(Request):
