@@ -31,7 +31,9 @@ from .asgi import App, AsgiRequest, Receive, Scope, Send, limit_of, see_through,
 __all__ = ["Limiter", "RateLimit", "by_address"]
 
 LIMITS = "_gabion_limits"
-"""The attribute of an application or a handler that has its limits."""
+"""The attribute of a handler that has its limits."""
+APP_LIMITS = "_gabion_app_limits"
+"""The attribute of an application that has its limits for every request."""
 PENDING = "gabion.pending"
 """Where the scope has the limits for every request, until they are checked."""
 
@@ -56,7 +58,7 @@ class Limiter(_limiter.Limiter):
     def init_app(self, app: FastAPI) -> None:
         """Applies `default` and `policy` to `app`, and to the applications that it mounts."""
         self._has_app = True
-        setattr(app, LIMITS, (*getattr(app, LIMITS, ()), *self._for_every_request))
+        setattr(app, APP_LIMITS, (*getattr(app, APP_LIMITS, ()), *self._for_every_request))
 
     def limit[F: Callable[..., Any]](
         self, rate: str | None = None, **options: Unpack[LimitOptions]
@@ -173,9 +175,6 @@ def take_limits(scope: Scope) -> tuple[Limit, ...]:
     endpoint = scope.get("endpoint")
     own: tuple[Limit, ...] = getattr(endpoint, LIMITS, ())
     for_every_request: tuple[Limit, ...] = scope.pop(PENDING, ())
-    # A mounted application is the endpoint until one of its routes matches.
-    if own and isinstance(endpoint, FastAPI):
-        return for_every_request
     return own if hasattr(endpoint, EXEMPT) else for_every_request + own
 
 
@@ -268,7 +267,7 @@ def wrap_entry_point() -> None:
             check_setup(app)
             wrap_other_routes(app)
             app.exception_handlers[OwnDenial] = OwnDenial.handle
-        if limits := getattr(app, LIMITS, None):
+        if limits := getattr(app, APP_LIMITS, None):
             scope[PENDING] = scope.get(PENDING, ()) + limits
         if scope["type"] == "http" and VISIT not in scope:
             await see_through(functools.partial(call, app), scope, receive, send)
