@@ -9,7 +9,7 @@ use gabion_rule::{Applies, Counted, Dropped, RuleIdx, Scan, overrides};
 use gabion_support::throttle::Throttle;
 
 use super::budget;
-use super::call::{Call, Caller, LimitOverride, Selection};
+use super::call::{Call, Caller, Descriptor, LimitOverride, Selection};
 use crate::limiter::policy::Policy;
 use crate::limiter::run::{Select, needs_report};
 use crate::runtime::{Ruleset, Services};
@@ -56,14 +56,7 @@ impl Select for Selecting<'_> {
             Caller::Envoy | Caller::Program => {}
         }
         for (position, descriptor) in self.call.descriptors.iter().enumerate() {
-            if self.policy.budgets.concern(descriptor.hits) {
-                selector.mark_rare();
-            }
-            selector.cost = Cost {
-                descriptor: position,
-                hits: descriptor.hits,
-                refund: descriptor.is_refund,
-            };
+            self.set_cost(selector, position, descriptor);
             let entries = descriptor.entries;
             match descriptor.selection {
                 Selection::Rules => {
@@ -125,6 +118,24 @@ impl<'s> Selecting<'s> {
         self.report(matched, first.entries);
     }
 
+    /// Makes the checks that are selected next cost what `descriptor` does.
+    #[inline(always)]
+    fn set_cost(
+        &self,
+        selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>,
+        position: usize,
+        descriptor: &Descriptor<'_>,
+    ) {
+        if self.policy.budgets.concern(descriptor.hits) {
+            selector.mark_rare();
+        }
+        selector.cost = Cost {
+            descriptor: position,
+            hits: descriptor.hits,
+            refund: descriptor.is_refund,
+        };
+    }
+
     /// See [`Caller::Application`]. The request is unmatched only if all its descriptors are.
     #[inline(never)]
     fn add_scoped(
@@ -135,14 +146,7 @@ impl<'s> Selecting<'s> {
         let mut matched = Matched::default();
         for (position, (descriptor, scope)) in call.descriptors.iter().zip(call.scopes).enumerate()
         {
-            if self.policy.budgets.concern(descriptor.hits) {
-                selector.mark_rare();
-            }
-            selector.cost = Cost {
-                descriptor: position,
-                hits: descriptor.hits,
-                refund: descriptor.is_refund,
-            };
+            self.set_cost(selector, position, descriptor);
             let entries = pipeline::Descriptor(descriptor.entries);
             let found = match &scope.rules {
                 _ if scope.is_subset => selector.whole(call.domain, entries),
