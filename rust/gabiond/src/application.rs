@@ -130,7 +130,7 @@ impl Application {
             self.refuse_workers();
             self.signal(Signal::USR1)?;
         }
-        // A gabiond may also be stopping, or one whose starter was killed may be starting.
+        // A gabiond may also be stopping, or be starting for a worker that was killed.
         wait_until(|| Ok(!self.is_running()? || self.is_ready()?))?;
         if self.is_ready()? {
             return Ok(());
@@ -149,7 +149,7 @@ impl Application {
     fn spawn(&self) -> io::Result<Child> {
         Command::new(std::env::current_exe()?)
             .args(["app", "serve", &self.name])
-            // systemd would take gabiond's notifications for those of the application.
+            // systemd would take gabiond's notifications for the application's.
             .env_remove("NOTIFY_SOCKET")
             .stdin(Stdio::null())
             .stdout(Stdio::null())

@@ -105,7 +105,7 @@ impl Declared {
 }
 
 impl Declaration {
-    /// Adds the limits, or replaces those of the same names, and returns once they apply.
+    /// Adds the limits, or replaces the limits of the same names, and returns once they apply.
     ///
     /// # Errors
     /// A message for the application. Nothing has changed.
