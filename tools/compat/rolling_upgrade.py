@@ -192,11 +192,15 @@ class Counter:
     created: float = field(default_factory=time.time)
 
     def hit(self, member: Member) -> int:
-        """Charges one request. Returns how many hits the member lacks, and fails on a surplus."""
+        """Charges one request. Returns by how many hits the member differs from the ledger."""
         status, remaining = member.hit(self.rule, self.key)
         assert status == 200 or self.admitted >= LIMIT, f"{member} answered {status} for {self}"
         self.admitted += status == 200
         missing = min(self.admitted, LIMIT) - (LIMIT - remaining)
+        # While a key moves to an owner of 0.5.0, that owner reports a grant beside the grant's hit.
+        # A surplus that lasts still fails `wait_for_agreement`.
+        if missing < 0 and RULES[self.rule].get("pace") == "exact":
+            return missing
         assert missing >= 0, f"{member} counts {-missing} hits too many for {self}"
         if "burst" in RULES[self.rule]:
             missing -= refill(self.created)
@@ -210,7 +214,7 @@ def wait_for_agreement(member: Member, counters: list[Counter]) -> None:
         if behind:
             time.sleep(pause)
             behind = [(c, missing) for c, _ in behind if (missing := c.hit(member))]
-    assert not behind, f"{member} lacks hits on {len(behind)} counters: {behind[:10]}"
+    assert not behind, f"{member} differs on {len(behind)} counters: {behind[:10]}"
 
 
 class Rollout:

@@ -16,6 +16,7 @@ mod deferral;
 mod detours;
 mod grants_model;
 mod links;
+mod moved_grants;
 mod names;
 mod ordinals;
 mod recalls;

@@ -222,11 +222,10 @@ impl Account {
         self.asks.insert(ask, record);
     }
 
-    /// Takes over a grant of another owner.
+    /// Takes over a grant of another owner. Such a grant lasts until after its hits have arrived,
+    /// so it takes up room, but is left out of the usage that answers report.
     pub(super) fn inherit(&mut self, id: AskId, mut record: Record, books: &mut dyn Books) {
         record.is_inherited = true;
-        // The earlier owner's readings are unknown, so the next one includes all grants.
-        self.latest_used = u64::MAX;
         self.hold(id, record, books);
     }
 
