@@ -251,21 +251,42 @@ impl WindowPlan {
             else {
                 continue;
             };
-            let start_ns = self.until_closed_ns(step, into_ns);
-            let into_step_ns = if step == 0 { into_ns } else { 0 };
-            if self.oldest_share(oldest, into_step_ns) <= quota {
-                return start_ns.max(1);
-            }
-            // A prorated bucket fades gradually, so the hits can fit before this step ends.
-            if self.sliding == Sliding::Weighted {
-                return self
-                    .fade_ns(oldest, into_step_ns, quota)
-                    .saturating_add(start_ns)
-                    .max(1);
+            if let Some(wait_ns) = self.until_share_ns(step, oldest, quota, into_ns) {
+                return wait_ns;
             }
         }
         // The hits fit only once the current bucket has expired too, or they never fit.
         self.until_closed_ns(closed + 1, into_ns).max(1)
+    }
+
+    /// Nanoseconds until a weighted window counts fewer hits than now, with no other traffic. The
+    /// oldest bucket that adds to its sum has this `age`, and has `hits` before proration.
+    #[inline]
+    pub fn first_fall_ns(&self, age: u64, hits: u64, into_ns: u64) -> u64 {
+        let into_ns = into_ns.min(self.bucket_ns - 1);
+        let step = usize::try_from(u64::from(self.closed).saturating_sub(age)).unwrap_or(0);
+        let counted = match step {
+            0 => self.oldest_share(hits, into_ns),
+            _ => hits,
+        };
+        self.until_share_ns(step, hits, counted.saturating_sub(1), into_ns)
+            .unwrap_or(1)
+    }
+
+    /// Nanoseconds until a bucket of `hits`, which is the oldest once `step` more buckets have
+    /// closed, counts as at most `quota`. `None` if it counts as more until it leaves the window.
+    #[inline]
+    fn until_share_ns(&self, step: usize, hits: u64, quota: u64, into_ns: u64) -> Option<u64> {
+        let start_ns = self.until_closed_ns(step, into_ns);
+        let into_step_ns = if step == 0 { into_ns } else { 0 };
+        if self.oldest_share(hits, into_step_ns) <= quota {
+            return Some(start_ns.max(1));
+        }
+        // A prorated bucket fades gradually, so it can get there before this step ends.
+        (self.sliding == Sliding::Weighted).then(|| {
+            let fade_ns = self.fade_ns(hits, into_step_ns, quota);
+            fade_ns.saturating_add(start_ns).max(1)
+        })
     }
 
     /// Nanoseconds from `into_ns` until this many more buckets have closed.

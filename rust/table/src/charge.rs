@@ -142,10 +142,9 @@ impl<M: Mem> Table<M> {
             match self.mem.cas(at, spot.head, new) {
                 Ok(_) => {
                     self.mark_reserved(spot.line_index);
-                    let used = view.used.saturating_add(u64::from(hits));
                     spot.head = new;
-                    let mut reading =
-                        self.reading(sub, plan, spot, epoch_time, &View { used, ..view });
+                    let after = view.with_hits(hits);
+                    let mut reading = self.reading(sub, plan, spot, epoch_time, &after);
                     if fits {
                         return Some(Verdict::allowed(reading));
                     }
@@ -209,7 +208,6 @@ impl<M: Mem> Table<M> {
     /// The ring has a word for each closed bucket, at the index epoch mod its length. Ring words
     /// only increase, so workers that close the same bucket can race. The count of a void head is
     /// discarded instead. spec: adm-6
-    #[cold]
     #[inline(never)]
     fn close(
         &self,

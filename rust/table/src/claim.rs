@@ -36,7 +36,6 @@ const TAIL_FP: u64 = 2;
 impl<M: Mem> Table<M> {
     /// A live row for `key`, found or claimed. `Err` when `who` may take no line, or the attempts
     /// ran out.
-    #[cold]
     #[inline(never)]
     pub(crate) fn claim(
         &self,
@@ -68,7 +67,6 @@ impl<M: Mem> Table<M> {
         // A key that had no quota left in the previous table may evict at once, so that a reload
         // does not unblock it.
         let who = self.inherited_claimant(sub, key, now).unwrap_or(who);
-        // Even a successful claim goes round again, so that the lookup returns whichever row won.
         for _ in 0..CLAIM_ATTEMPTS_MAX {
             let choice = match self.find(sub, fmt, lookup, key) {
                 Some(spot) => Choice::Ours(spot),
@@ -91,8 +89,11 @@ impl<M: Mem> Table<M> {
             let Some(spot) = self.seize(sub, victim, now) else {
                 continue;
             };
-            if self.fill(sub, fmt, lookup, key, spot, now) {
-                self.settle(sub, fmt, lookup, key, spot, now);
+            // If this row does not go live here, the next round finds whichever row has won.
+            if self.fill(sub, fmt, lookup, key, spot, now)
+                && let Some(live) = self.settle(sub, fmt, lookup, key, spot, now)
+            {
+                return Ok(live);
             }
         }
         Err(FailOpen::TableFull)
@@ -192,7 +193,7 @@ impl<M: Mem> Table<M> {
     }
 
     /// Finishes the complete pending row `spot`: makes it live, or withdraws it if another row has
-    /// the key. Any worker may call this.
+    /// the key. Any worker may call this. Returns the row if this call has made it live.
     pub(crate) fn settle(
         &self,
         sub: &Sub,
@@ -201,7 +202,7 @@ impl<M: Mem> Table<M> {
         key: Key,
         spot: Spot,
         now: ClusterTime,
-    ) {
+    ) -> Option<Spot> {
         if !self.mem.planted(Fault::SkipClaimFence) {
             // SeqCst: pairs with the same fence of every other claimer of this key. Of two, the one
             // whose fence is later sees the key and tag that the other published before its own.
@@ -213,29 +214,30 @@ impl<M: Mem> Table<M> {
             if self.mem.cas(base + HEAD, spot.head, empty).is_ok() {
                 self.note(Stat::Withdrawals, 1);
             }
-            return;
+            return None;
         }
         let fresh = fmt.make(fmt.generation(spot.head), State::Live, 0);
         let ancestor = self.ancestor(sub, key);
         let live = sub.first_head(ancestor.as_ref(), fresh, now);
-        if self.mem.cas(base + HEAD, spot.head, live).is_ok() {
-            // The driver may not have sent the counts that came from the previous table, so the row
-            // is marked for replication.
-            if ancestor.is_some() {
-                self.mark_dirty(spot.line_index);
-            }
-            self.count_rows(sub, 1);
-            self.note(Stat::Claims, 1);
-            if self.mem.planted(Fault::TagAfterLive) {
-                self.put_tag(sub, Spot { head: live, ..spot }, 0, lookup.fp());
-            }
+        self.mem.cas(base + HEAD, spot.head, live).ok()?;
+        // The driver may not have sent the counts that came from the previous table, so the row is
+        // marked for replication.
+        if ancestor.is_some() {
+            self.mark_dirty(spot.line_index);
         }
+        self.count_rows(sub, 1);
+        self.note(Stat::Claims, 1);
+        let live = Spot { head: live, ..spot };
+        if self.mem.planted(Fault::TagAfterLive) {
+            self.put_tag(sub, live, 0, lookup.fp());
+        }
+        Some(live)
     }
 
     /// Searches for other rows of the same key. False when one is live, or pending in a lower line.
     /// Pending rows in higher lines are cancelled.
     fn wins(&self, sub: &Sub, fmt: HeadFormat, lookup: &Lookup, key: Key, spot: Spot) -> bool {
-        for set in lookup.all() {
+        for &set in lookup.all() {
             // The set is searched again after each cancellation, whether or not it succeeded.
             while let Some(rival) =
                 self.find_in(sub, fmt, set, lookup.fp_twice, key, spot.line_index)

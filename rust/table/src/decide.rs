@@ -22,16 +22,18 @@ use std::slice;
 use crate::Table;
 use crate::charge::{Act, RowOp};
 use crate::evict::Claimant;
-use crate::fast::FEW;
 use crate::layout::{LINE, Sub, TAG_LINE};
 use crate::limits::{CHARGES_MAX, CLAIM_ATTEMPTS_MAX, NOW_MAX_NS};
 use crate::mem::{Fault, Mem};
 use crate::probe::{Lookup, Mix};
 use crate::stats::Stat;
-use crate::types::{Charge, Decision, FailOpen, Overdraft};
+use crate::types::{Charge, Decision, FailOpen, Found, Overdraft};
 use crate::word::{HeadFormat, NARROW, Spot};
 use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_rule::{ClusterTime, Key, Mode, RuleIdx};
+
+/// The number of charges that most requests stay within.
+const FEW: usize = 8;
 
 /// Takes a slow path on a copy, so that the fast path can keep the original in registers.
 #[inline(always)]
@@ -50,37 +52,19 @@ impl<M: Mem> Table<M> {
     /// overdrafts and [`Decision::phantom_hits`].
     #[inline(always)]
     pub fn decide(&self, charges: &mut [Charge], now: ClusterTime) -> Decision {
-        self.dispatch(charges, now, |decision| decision)
+        if let [only] = charges {
+            return self.decide_one(only, now);
+        }
+        self.decide_many(charges, now)
     }
 
     /// As [`Table::decide`], for callers that only need to know whether the request is denied.
     #[inline(always)]
     pub fn denies(&self, charges: &mut [Charge], now: ClusterTime) -> bool {
-        self.dispatch(charges, now, |decision| decision.outcome == Outcome::Denied)
-    }
-
-    /// Picks the path for a request. `keep` extracts what the caller needs from the decision, and
-    /// is inlined into each path so that the compiler can omit the rest.
-    #[inline(always)]
-    fn dispatch<T>(
-        &self,
-        charges: &mut [Charge],
-        now: ClusterTime,
-        keep: impl Fn(Decision) -> T,
-    ) -> T {
         if let [only] = charges {
-            return keep(self.decide_one(only, now));
+            return self.decide_one(only, now).outcome == Outcome::Denied;
         }
-        if is_plausible(now) {
-            // `Err` is a denial by a lost race. `None` means that the fast path charged nothing.
-            match self.decide_few(charges, now) {
-                Some(Ok(())) => return keep(allowed(charges)),
-                Some(Err(denial)) => return keep(denial),
-                None => {}
-            }
-        }
-        cold_path();
-        keep(self.decide_many(charges, now))
+        self.read_all(charges, now).is_some() || self.reserve_all(charges, now).is_some()
     }
 
     /// Starts to load the lines that the lookup of `key` reads first, so that the cache miss
@@ -112,78 +96,158 @@ impl<M: Mem> Table<M> {
             return Reading::unused(0);
         };
         let op = RowOp::of(0, None, Act::Read);
-        let (verdict, _) = self.peek(sub, key, op, now);
+        let (verdict, _) = self.peek(sub, key, op, self.look_up(sub, key), now);
         verdict.reading
     }
 
+    /// A single charge needs no first phase, if it is enforced and has hits to record.
     #[inline(always)]
     fn decide_one(&self, charge: &mut Charge, now: ClusterTime) -> Decision {
         let enforced = charge.mode == Mode::Enforce && charge.overdraft.is_none();
+        let records = charge.hits > 0 && charge.peek <= charge.hits;
         let sub = match self.sub(charge.rule) {
-            Some(sub) if enforced && is_plausible(now) => sub,
+            Some(sub) if enforced && records && is_plausible(now) => sub,
             _ => {
                 return on_copy(charge, |copy| self.decide_many(slice::from_mut(copy), now));
             }
         };
-        // `fast` is set for a plain fixed window. Both calls give `None` if they charged nothing
-        // and left the decision to the slower path.
-        let outcome = if sub.fast.is_some() && charge.limit.is_none() {
-            self.decide_fast(sub, charge, now)
-        } else {
-            self.admit_one(sub, charge, now).map(|()| Outcome::Allowed)
-        };
-        match outcome {
-            Some(outcome) => sole_decision(charge, outcome),
-            None => on_copy(charge, |copy| self.decide_own(sub, copy, now)),
+        let found = self.look_up(sub, charge.key);
+        if let Found::Row(spot) = found
+            && let Some(outcome) = self.decide_fast(sub, spot, charge, now)
+        {
+            return sole_decision(charge, outcome);
         }
+        on_copy(charge, |copy| self.decide_own(sub, copy, found, now))
     }
 
-    /// Decides an enforced charge that no fast path took.
+    /// Decides such a charge if its row is missing, in another epoch or of another kind.
     #[inline(never)]
-    fn decide_own(&self, sub: &Sub, charge: &mut Charge, now: ClusterTime) -> Decision {
-        // A peek, or a cost that can never fit, must not claim a row. Both need the read phase
-        // first.
-        if charge.peek > 0 || charge.hits > charge.limit_in(sub) {
+    fn decide_own(
+        &self,
+        sub: &Sub,
+        charge: &mut Charge,
+        found: Found,
+        now: ClusterTime,
+    ) -> Decision {
+        // A cost that can never fit must not claim a row, so it needs the first phase.
+        if charge.hits > charge.limit_in(sub) {
             return self.decide_many(slice::from_mut(charge), now);
         }
         let op = charge.op(charge.hits, Act::Enforce);
-        let (verdict, fail_open) = self.charge(sub, charge.key, op, None, now);
-        charge.verdict = verdict;
-        charge.fail_open = fail_open;
-        sole_decision(charge, verdict.outcome)
+        (charge.verdict, charge.fail_open) = self.charge(sub, charge.key, op, found, now);
+        sole_decision(charge, charge.verdict.outcome)
     }
 
-    /// The general path: both phases, for any number and kind of charges.
-    #[inline(never)]
+    /// Both phases, for any number and kind of charges.
+    #[inline(always)]
     fn decide_many(&self, charges: &mut [Charge], now: ClusterTime) -> Decision {
-        let clock_ok = is_plausible(now);
-        for (i, charge) in charges.iter_mut().enumerate() {
+        if let Some(denial) = self.read_all(charges, now) {
+            return denial;
+        }
+        match self.reserve_all(charges, now) {
+            Some(denial) => denial,
+            None => allowed(charges),
+        }
+    }
+
+    /// The first phase of [`Table::decide`]: reads every counter, and returns the denial if one of
+    /// them has no room. Otherwise the caller goes on with [`Table::reserve_all`], or refuses the
+    /// request for a reason of its own with [`Table::withdraw_all`].
+    // `inline(never)` would let the nginx module share a copy that is optimised for size.
+    pub fn read_all(&self, charges: &mut [Charge], now: ClusterTime) -> Option<Decision> {
+        // A bit for each rule so far. Only two charges of one rule can be to the same counter.
+        let mut rules = 0u64;
+        let mut is_regular = is_plausible(now) && charges.len() <= CHARGES_MAX;
+        for charge in charges.iter_mut() {
+            let bit = 1 << (charge.rule % 64);
+            is_regular &= rules & bit == 0;
+            rules |= bit;
             charge.fail_open = None;
-            charge.spot = None;
             charge.merged = Some(charge.hits);
-            let known = self.sub(charge.rule).is_some() && i < CHARGES_MAX;
-            if !clock_ok {
+        }
+        if !is_regular {
+            self.regularise(charges, now);
+        }
+        let mut may_deny = false;
+        for charge in charges.iter_mut() {
+            if !self.read_if_fits(charge, now) {
+                self.evaluate(charge, now);
+                may_deny |= charge.denies();
+            }
+        }
+        if !may_deny {
+            return None;
+        }
+        self.withdraw_all(charges, now);
+        Some(Decision {
+            outcome: Outcome::Denied,
+            decider: longest_wait(charges),
+            phantom_hits: 0,
+        })
+    }
+
+    /// Fails the charges open that cannot be decided, and merges those to the same counter.
+    #[inline(never)]
+    fn regularise(&self, charges: &mut [Charge], now: ClusterTime) {
+        for (i, charge) in charges.iter_mut().enumerate() {
+            charge.found = Found::Unknown;
+            if !is_plausible(now) {
                 self.fail_open(charge, FailOpen::BadClock);
-            } else if !known {
+            } else if self.sub(charge.rule).is_none() || i >= CHARGES_MAX {
                 self.fail_open(charge, FailOpen::UnknownRule);
             }
         }
-        if clock_ok {
-            merge(charges);
-            self.prefetch(charges);
-            for charge in charges.iter_mut() {
+        merge(charges);
+    }
+
+    /// Looks up a charge's row. If its hits fit there, this gives it the verdict that it will have
+    /// once it is charged, and returns true.
+    #[inline(always)]
+    fn read_if_fits(&self, charge: &mut Charge, now: ClusterTime) -> bool {
+        let (Some(hits), Some(sub), true) =
+            (charge.merged, self.sub(charge.rule), charge.mode.counts())
+        else {
+            charge.found = Found::Unknown;
+            return false;
+        };
+        let found = self.look_up(sub, charge.key);
+        let records = hits > 0 && charge.peek <= hits && charge.overdraft.is_none();
+        if let (Found::Row(spot), true) = (found, records) {
+            let fit = match self.fit(sub, spot, hits, charge.limit, now) {
+                None => self.fit_other_window(sub, spot, hits, charge.limit, now),
+                fit => fit,
+            };
+            if let Some(fit) = fit {
+                charge.verdict = Verdict::allowed(fit.reading);
+                charge.found = Found::Fit(spot, fit.head);
+                return true;
+            }
+        }
+        charge.found = found;
+        false
+    }
+
+    /// Ends a decision without its second phase. The verdicts then show the counters as they are,
+    /// without this request's hits.
+    #[inline(never)]
+    pub fn withdraw_all(&self, charges: &mut [Charge], now: ClusterTime) {
+        for charge in charges.iter_mut() {
+            if let Found::Fit(spot, _) = charge.found {
+                charge.found = Found::Row(spot);
                 self.evaluate(charge, now);
             }
         }
-        if let Some(decider) = longest_wait(charges) {
-            copy_verdicts(charges);
-            return Decision {
-                outcome: Outcome::Denied,
-                decider: Some(decider),
-                phantom_hits: 0,
-            };
+        copy_verdicts(charges);
+    }
+
+    /// Looks up the live row of a key, without copying it from the predecessor.
+    #[inline(always)]
+    fn look_up(&self, sub: &Sub, key: Key) -> Found {
+        match self.probe_live(sub, key) {
+            Some(spot) => Found::Row(spot),
+            None if self.predecessor.is_none() => Found::Missing,
+            None => Found::Unknown,
         }
-        self.reserve_all(charges, now)
     }
 
     /// Admits a charge uncounted.
@@ -200,20 +264,12 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Starts to load the tags for all charges, so that their cache misses overlap.
-    fn prefetch(&self, charges: &[Charge]) {
-        for charge in charges {
-            if let Some(sub) = self.sub(charge.rule) {
-                let set = Mix::of(sub, charge.key).likeliest(sub, self.is_beyond_caches(sub));
-                self.mem.prefetch(sub.pool.tags + set * TAG_LINE);
-            }
-        }
-    }
-
     /// Evaluates a charge without recording it, unless it is an overdraft.
+    #[inline(never)]
     fn evaluate(&self, charge: &mut Charge, now: ClusterTime) {
-        let (Some(hits), Some(sub)) = (charge.merged, self.sub(charge.rule)) else {
-            return;
+        let Some(hits) = charge.merged else { return };
+        let Some(sub) = self.sub(charge.rule) else {
+            return self.fail_open(charge, FailOpen::UnknownRule);
         };
         match charge.mode {
             Mode::Disabled => {
@@ -239,9 +295,7 @@ impl<M: Mem> Table<M> {
                 // Under `AtLimit`, even a check of 0 hits needs one hit of quota.
                 let least = u32::from(charge.overdraft == Some(Overdraft::AtLimit));
                 let op = charge.op(hits.max(charge.peek).max(least), Act::Peek);
-                let (verdict, spot) = self.peek(sub, charge.key, op, now);
-                charge.verdict = verdict;
-                charge.spot = spot;
+                (charge.verdict, charge.found) = self.peek(sub, charge.key, op, charge.found, now);
                 if charge.overdraft.is_some() && hits > 0 {
                     self.overdraw(sub, charge, hits, now);
                 }
@@ -253,7 +307,7 @@ impl<M: Mem> Table<M> {
     #[inline(never)]
     fn overdraw(&self, sub: &Sub, charge: &mut Charge, hits: u32, now: ClusterTime) {
         let op = charge.op(hits, Act::Saturate);
-        let (mut verdict, fail_open) = self.charge(sub, charge.key, op, charge.spot, now);
+        let (mut verdict, fail_open) = self.charge(sub, charge.key, op, charge.found, now);
         if verdict.outcome == Outcome::Denied {
             // The cost is not retried, so the wait is until the budget reopens.
             verdict = Verdict::denied(verdict.reading, verdict.reading.reset_ns);
@@ -262,82 +316,119 @@ impl<M: Mem> Table<M> {
         charge.fail_open = fail_open;
     }
 
-    /// The verdict of `op` without charging, and the key's row if it has one.
-    fn peek(&self, sub: &Sub, key: Key, op: RowOp, now: ClusterTime) -> (Verdict, Option<Spot>) {
-        let fmt = sub.format;
-        let lookup = Lookup::of(sub, key);
+    /// The verdict of `op` without charging, and what is then known of the key's row.
+    #[inline(always)]
+    fn peek(
+        &self,
+        sub: &Sub,
+        key: Key,
+        op: RowOp,
+        mut found: Found,
+        now: ClusterTime,
+    ) -> (Verdict, Found) {
         // Repeats if the row is reused for another key while it is read.
         for _ in 0..CLAIM_ATTEMPTS_MAX {
-            let Some(spot) = self.find_or_inherit(sub, fmt, &lookup, key, now) else {
+            let Some(spot) = self.row_from(sub, key, found, now) else {
                 break;
             };
-            if !fmt.is_live(spot.head) {
-                // The row is being claimed, and has no hits yet.
-                break;
+            if let Some(verdict) = self.charge_row(sub, sub.format, spot, op, now) {
+                return (verdict, Found::Row(spot));
             }
-            if let Some(verdict) = self.charge_row(sub, fmt, spot, op, now) {
-                return (verdict, Some(spot));
-            }
+            found = Found::Unknown;
         }
         let limit = op.limit_in(sub);
         let reading = Reading::unused(limit);
         if op.hits > limit {
             // The key has no row, but these hits would not fit an unused counter either.
             let wait_ns = sub.plan.epoch_rest_ns(now);
-            return (Verdict::denied(reading, wait_ns), None);
+            return (Verdict::denied(reading, wait_ns), found);
         }
-        (Verdict::allowed(reading), None)
+        (Verdict::allowed(reading), found)
     }
 
-    /// The second phase of a decision: charges each counter, after none denied on reading.
-    fn reserve_all(&self, charges: &mut [Charge], now: ClusterTime) -> Decision {
+    /// The live row of a key, which is looked up only if that has not been done.
+    #[inline(always)]
+    fn row_from(&self, sub: &Sub, key: Key, found: Found, now: ClusterTime) -> Option<Spot> {
+        match found {
+            Found::Row(spot) | Found::Fit(spot, _) => Some(spot),
+            Found::Missing => None,
+            Found::Unknown => self.live(sub, key, now),
+        }
+    }
+
+    /// The second phase of [`Table::decide`]: charges each counter, after [`Table::read_all`] found
+    /// no denial. It returns one if a concurrent request has used up a counter since. spec: adm-19
+    pub fn reserve_all(&self, charges: &mut [Charge], now: ClusterTime) -> Option<Decision> {
         // Zeroing an array for `CHARGES_MAX` takes longer than deciding a few.
         let ranks: &mut [u64] = if charges.len() <= FEW {
             &mut [0; FEW]
         } else {
             &mut [0; CHARGES_MAX]
         };
-        let ranks = tightest_first(charges, ranks, self.mem.planted(Fault::FixedOrderReserve));
+        let is_ordered = !self.mem.planted(Fault::FixedOrderReserve);
+        let mut ranked = 0;
+        let mut any_merged = false;
+        for (charge, at) in charges.iter().zip(0u64..) {
+            match charge.merged {
+                None => any_merged = true,
+                // A peek has nothing to record, and an overdraft was recorded in the first phase.
+                Some(hits) if hits == 0 || charge.overdraft.is_some() => {}
+                Some(hits) => {
+                    let rank = if is_ordered { charge.rank(hits) } else { 0 };
+                    ranked += 1;
+                    insert_sorted(&mut ranks[..ranked], rank | at);
+                }
+            }
+        }
         let mut phantom_hits = 0u64;
-        let mut denied = None;
-        for rank in ranks {
-            let charge = &mut charges[position(*rank)];
+        for rank in &ranks[..ranked] {
+            let charge = &mut charges[usize::from(rank.to_le_bytes()[0])];
             let (Some(hits), Some(sub)) = (charge.merged, self.sub(charge.rule)) else {
                 continue;
             };
-            // A dry run's peek that does not fit has nothing to record, and keeps its verdict.
-            let is_refused_peek = hits == 0 && charge.verdict.outcome == Outcome::Denied;
-            // An overdraft was recorded in the first phase.
-            if charge.overdraft.is_some() || is_refused_peek {
+            if let Found::Fit(spot, head) = charge.found
+                && self.commit(sub, spot, head, hits, now).is_some()
+            {
+                charge.found = Found::Unknown;
+                phantom_hits += u64::from(hits);
                 continue;
             }
-            let act = match charge.mode {
-                Mode::Enforce => Act::Enforce,
-                // A dry run counts even past its limit.
-                _ => Act::Saturate,
-            };
-            let op = charge.op(hits, act);
-            let (verdict, fail_open) = self.charge(sub, charge.key, op, charge.spot, now);
-            charge.verdict = verdict;
-            charge.fail_open = fail_open;
-            if verdict.outcome == Outcome::Denied && act == Act::Enforce {
-                denied = Some(charge.tag);
-                break;
+            self.reserve(sub, charge, hits, now);
+            if charge.denies() {
+                let tag = charge.tag;
+                self.withdraw_all(charges, now);
+                return Some(self.lost_race(tag, phantom_hits));
             }
             // These hits become phantom hits only if a later charge is denied.
-            if fail_open.is_none() {
+            if charge.fail_open.is_none() {
                 phantom_hits += u64::from(hits);
             }
         }
-        copy_verdicts(charges);
-        if let Some(tag) = denied {
-            return self.lost_race(tag, phantom_hits);
+        if any_merged {
+            copy_verdicts(charges);
         }
-        allowed(charges)
+        None
+    }
+
+    /// Charges a counter that needs a row or a new epoch, or that another worker has charged since
+    /// it was read.
+    #[inline(never)]
+    fn reserve(&self, sub: &Sub, charge: &mut Charge, hits: u32, now: ClusterTime) {
+        let act = match charge.mode {
+            Mode::Enforce => Act::Enforce,
+            // A dry run counts even past its limit.
+            _ => Act::Saturate,
+        };
+        let found = match std::mem::replace(&mut charge.found, Found::Unknown) {
+            Found::Fit(..) => Found::Unknown,
+            found => found,
+        };
+        let op = charge.op(hits, act);
+        (charge.verdict, charge.fail_open) = self.charge(sub, charge.key, op, found, now);
     }
 
     /// A denial after other charges of the request had reserved `phantom_hits`.
-    pub(crate) fn lost_race(&self, tag: u8, phantom_hits: u64) -> Decision {
+    fn lost_race(&self, tag: u8, phantom_hits: u64) -> Decision {
         self.note(Stat::PhantomHits, phantom_hits);
         Decision {
             outcome: Outcome::Denied,
@@ -346,22 +437,22 @@ impl<M: Mem> Table<M> {
         }
     }
 
-    /// Applies `op` to the row of `key`, which is `spot` if known. Claims a row if there is none.
+    /// Applies `op` to the row of `key`. Claims a row if there is none.
     #[inline(always)]
     pub(crate) fn charge(
         &self,
         sub: &Sub,
         key: Key,
         op: RowOp,
-        spot: Option<Spot>,
+        found: Found,
         now: ClusterTime,
     ) -> (Verdict, Option<FailOpen>) {
         // `NARROW` is the usual format of a head. Passing it as a constant makes the shifts
         // constants on the common path.
         if sub.format == NARROW {
-            self.charge_as(sub, NARROW, key, op, spot, now)
+            self.charge_as(sub, NARROW, key, op, found, now)
         } else {
-            self.charge_as(sub, sub.format, key, op, spot, now)
+            self.charge_as(sub, sub.format, key, op, found, now)
         }
     }
 
@@ -372,38 +463,29 @@ impl<M: Mem> Table<M> {
         fmt: HeadFormat,
         key: Key,
         op: RowOp,
-        mut spot: Option<Spot>,
+        mut found: Found,
         now: ClusterTime,
     ) -> (Verdict, Option<FailOpen>) {
-        // Computed lazily, since it is rarely needed when the row is known.
-        let mut lookup = None;
-        // Repeats if the row is reused for another key meanwhile. Only the first round uses `spot`.
+        // Repeats if the row is reused for another key meanwhile.
         for _ in 0..CLAIM_ATTEMPTS_MAX {
-            let found = match spot.take() {
+            let spot = match self.row_from(sub, key, found, now) {
+                Some(spot) => spot,
+                None if op.hits == 0 => break,
                 None => {
-                    let lookup = *lookup.get_or_insert_with(|| Lookup::of(sub, key));
-                    self.find_or_inherit(sub, fmt, &lookup, key, now)
-                }
-                known => known,
-            };
-            let found = match found {
-                Some(found) if fmt.is_live(found.head) => found,
-                _ if op.hits == 0 => break,
-                _ => {
                     let who = Claimant::Request {
                         hits: op.hits,
                         limit: op.limit_in(sub),
                     };
-                    let lookup = *lookup.get_or_insert_with(|| Lookup::of(sub, key));
-                    match self.claim(sub, fmt, &lookup, key, now, who) {
-                        Ok(found) => found,
+                    match self.claim(sub, fmt, &Lookup::of(sub, key), key, now, who) {
+                        Ok(spot) => spot,
                         Err(why) => return self.uncounted(sub, op, why),
                     }
                 }
             };
-            if let Some(verdict) = self.charge_row(sub, fmt, found, op, now) {
+            if let Some(verdict) = self.charge_row(sub, fmt, spot, op, now) {
                 return (verdict, None);
             }
+            found = Found::Unknown;
         }
         if op.hits == 0 {
             return (Verdict::allowed(Reading::unused(op.limit_in(sub))), None);
@@ -452,6 +534,30 @@ impl Charge {
         }
     }
 
+    /// Whether its verdict denies the request. That holds for `Mode::DenyAll` too.
+    #[inline(always)]
+    fn denies(&self) -> bool {
+        self.verdict.outcome == Outcome::Denied
+            && self.merged.is_some()
+            && self.mode != Mode::DryRun
+    }
+
+    /// Its place in the order of the second phase. Enforcing charges come first, by least remaining
+    /// quota, so that a race is most likely lost before anything is charged. The low byte is left
+    /// for the charge's index: with 5 remaining, the rank is 0x0500, or 0x8000_0000_0000_0500 for a
+    /// dry run.
+    #[inline(always)]
+    fn rank(&self, hits: u32) -> u64 {
+        let is_late = u64::from(self.mode == Mode::DryRun);
+        let mut remaining = u64::from(self.verdict.reading.remaining);
+        if let Found::Fit(..) = self.found {
+            // This verdict already includes the hits.
+            remaining += u64::from(hits);
+        }
+        is_late << 63 | remaining << 8
+    }
+
+    #[inline]
     fn limit_in(&self, sub: &Sub) -> u32 {
         self.op(0, Act::Read).limit_in(sub)
     }
@@ -503,9 +609,7 @@ fn copy_verdicts(charges: &mut [Charge]) {
 fn longest_wait(charges: &[Charge]) -> Option<u8> {
     charges
         .iter()
-        // This keeps `Mode::DenyAll` as well as `Mode::Enforce`.
-        .filter(|charge| charge.merged.is_some() && charge.mode != Mode::DryRun)
-        .filter(|charge| charge.verdict.outcome == Outcome::Denied)
+        .filter(|charge| charge.denies())
         // The first of equals.
         .min_by_key(|charge| Reverse(charge.verdict.retry_after_ns))
         .map(|charge| charge.tag)
@@ -535,25 +639,14 @@ fn allowed(charges: &[Charge]) -> Decision {
     }
 }
 
-/// The order in which to reserve the charges. Enforcing ones come first, by least remaining quota,
-/// so that a race is most likely lost before anything is charged. It sorts ranks because charges
-/// are large. `is_fixed` skips the sort.
-fn tightest_first<'r>(charges: &[Charge], ranks: &'r mut [u64], is_fixed: bool) -> &'r [u64] {
-    let ranks = &mut ranks[..charges.len().min(CHARGES_MAX)];
-    for ((i, charge), rank) in (0u64..).zip(charges).zip(ranks.iter_mut()) {
-        let is_late = u64::from(charge.mode == Mode::DryRun);
-        // The index in the low byte keeps the sort stable and identifies the charge. Charge 2 with
-        // 5 remaining has the rank 0x0502, and 0x8000_0000_0000_0502 if it is a dry run.
-        *rank = is_late << 63 | u64::from(charge.verdict.reading.remaining) << 8 | i;
+/// One step of an insertion sort: adds `rank` to `ranks`, which is sorted but for an unused last
+/// place. Adding 3 to `[2, 5, _]` gives `[2, 3, 5]`.
+#[inline(always)]
+fn insert_sorted(ranks: &mut [u64], rank: u64) {
+    let mut at = ranks.len() - 1;
+    while at > 0 && ranks[at - 1] > rank {
+        ranks[at] = ranks[at - 1];
+        at -= 1;
     }
-    if !is_fixed {
-        ranks.sort_unstable();
-    }
-    ranks
-}
-
-/// The index of the charge that a rank belongs to.
-#[inline]
-pub(crate) fn position(rank: u64) -> usize {
-    usize::from(rank.to_le_bytes()[0])
+    ranks[at] = rank;
 }

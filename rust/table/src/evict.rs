@@ -27,7 +27,7 @@ use crate::pool::{Occupant, Row};
 use crate::probe::Lookup;
 use crate::stats::Stat;
 use crate::types::FailOpen;
-use crate::word::{Spot, index};
+use crate::word::{Spot, State, index};
 use crate::worth::{RANK_EXHAUSTED, Worth};
 use gabion_admit::period::DAY_NS;
 use gabion_rule::{ClusterTime, Key};
@@ -101,6 +101,20 @@ struct SetScan<'t> {
 }
 
 impl SetScan<'_> {
+    /// A set without rows.
+    #[inline]
+    fn of_free(line: Spot) -> Self {
+        let cheapest = Victim {
+            line,
+            evictee: Evictee::Nobody,
+            cost: Cost::Nothing,
+        };
+        SetScan {
+            occupied: 0,
+            cheapest,
+        }
+    }
+
     /// Whether the set has fewer than this many rows per 16 ways.
     #[inline]
     fn has_fewer_than(&self, rows: usize, sub: &Sub) -> bool {
@@ -138,7 +152,7 @@ impl<M: Mem> Table<M> {
             }
         }
         if self.fills_front(sub) {
-            match self.survey(sub, lookup.front, lookup, key, now) {
+            match self.survey(sub, lookup.front(), lookup, key, now) {
                 Ok(front) if front.has_fewer_than(FIRST_SET_FILL_WAYS, sub) => {
                     return Ok(Choice::Row(front.cheapest));
                 }
@@ -200,7 +214,7 @@ impl<M: Mem> Table<M> {
         // taken. One earlier way, chosen by the fingerprint, is checked too, since rows expire.
         let last_way = FIRST_SET_FILL_WAYS - 1;
         for way in [last_way, index(lookup.fp() >> 1) % last_way] {
-            for set in lookup.sets {
+            for set in lookup.sets() {
                 let is_taken = self.was_used(pool, set, way)
                     && self.appraise_row(sub, pool.line_index(set, way), now).cost > Cost::Expired;
                 if !is_taken {
@@ -252,17 +266,29 @@ impl<M: Mem> Table<M> {
         now: ClusterTime,
     ) -> Result<SetScan<'_>, Spot> {
         let pool = &sub.pool;
-        for way in (0..pool.ways).filter(|&way| self.was_used(pool, set, way)) {
+        let mut unread = self.used_ways(pool, set);
+        if unread.is_empty() && sub.lines == 1 {
+            let line = self.spot(pool, pool.line_index(set, sub.nth_way(0)));
+            // A claim writes its tag last, so an unused tag does not prove that the line is free.
+            if sub.format.state(line.head) == State::Empty {
+                return Ok(SetScan::of_free(line));
+            }
+        }
+        for way in unread.clone() {
             self.mem.prefetch(sub.row(pool.line_index(set, way)));
         }
-        let former = self.first_tagged(sub, set, lookup.fp_twice);
+        let former = self.tagged_ways(pool, set, lookup.fp_twice).next();
+        unread.remove(sub.nth_way(0));
         let mut cheapest =
             self.appraise_for(sub, pool.line_index(set, sub.nth_way(0)), key, now)?;
         let mut occupied = usize::from(cheapest.cost > Cost::Expired);
         for n in 1..pool.ways {
             let way = sub.nth_way(n);
             // A free line is known already, and reading an unused one would make its page resident.
-            if cheapest.cost == Cost::Nothing && !self.was_used(pool, set, way) {
+            if !unread.remove(way) && matches!(cheapest.cost, Cost::Nothing) {
+                if unread.is_empty() {
+                    break;
+                }
                 continue;
             }
             let line_index = pool.line_index(set, way);
@@ -270,7 +296,7 @@ impl<M: Mem> Table<M> {
             let taken = victim.cost > Cost::Expired;
             occupied += usize::from(taken);
             // Among occupied lines of equal cost the last wins, and among free lines the first.
-            let wins_tie = taken || former == Some(line_index);
+            let wins_tie = taken || former == Some(way);
             if victim.cost < cheapest.cost || wins_tie && victim.cost == cheapest.cost {
                 cheapest = victim;
             }
@@ -380,7 +406,7 @@ impl<M: Mem> Table<M> {
         let looks = sub.sets.min(CAPPED_SAMPLE_ROWS / CAPPED_ROWS_PER_SET);
         // A stride that depends on the key keeps the sets without expired rows from forming runs.
         let stride = 1 + (lookup.fp() >> 1) % (sub.sets / looks);
-        let start = (lookup.sets[0] / sub.lines) as u64;
+        let start = (lookup.sets()[0] / sub.lines) as u64;
         let rows = (0..looks)
             .flat_map(|n| self.rows_in(&sub.pool, sub.set((start + n * stride) % sub.sets)))
             .filter(|row| row.sub.rule == sub.rule && row.key != key);
@@ -405,7 +431,7 @@ impl<M: Mem> Table<M> {
     /// The doorkeeper: whether the key was seen in this epoch or the last. Records it if not. Each
     /// set has two entries of `fp24 | epoch8`, the newer in the low half.
     fn seen_recently(&self, sub: &Sub, lookup: &Lookup, now: ClusterTime) -> bool {
-        let at = sub.pool.recent + lookup.sets[0];
+        let at = sub.pool.recent + lookup.sets()[0];
         let epoch = sub.plan.epoch_of(now) & 0xff;
         let old = self.mem.load(at);
         if is_recent_entry(old & 0xffff_ffff, lookup.fp(), epoch)

@@ -1,27 +1,23 @@
-//! Fast paths for the common case: an enforced charge on a fixed window whose row is in the current
-//! epoch, or on a token bucket that has a row. They take the same steps as `charge`. Anything else,
-//! including `pace: strict`, falls back to the general path, with nothing charged.
+//! The short way to charge one counter: if its row is in the current epoch and has room, one
+//! compare-and-swap does it. These are the same steps as in `charge`, which takes any other charge,
+//! including one under `pace: strict`.
 
 use std::hint::cold_path;
 
 use crate::Table;
-use crate::charge::Act;
-use crate::decide::position;
 use crate::layout::{HEAD, LINE, NARROW_LIMIT, RING, Sub, TAG_LINE};
 use crate::limits::LARGE_FROM_ROWS;
 use crate::mem::{Fault, Mem};
 use crate::probe::{Lookup, Mix};
+use crate::row::EpochTime;
 use crate::stats::Stat;
-use crate::types::{Charge, Decision};
+use crate::types::Charge;
 use crate::word::{
     COMMON_GEN_MASK, HeadFormat, NARROW, Spot, TAT_MASK, WIDE, tagged, tagged_count, tagged_epoch,
     tat_ahead, with_tat,
 };
 use gabion_admit::{GcraPlan, Outcome, Reading, Verdict, WindowPlan};
-use gabion_rule::{ClusterTime, Key, Mode};
-
-/// The most charges that [`Table::decide_few`] takes.
-pub(crate) const FEW: usize = 8;
+use gabion_rule::{ClusterTime, Key};
 
 /// What `read_window` found in the row of a fixed window.
 struct Probe {
@@ -33,13 +29,11 @@ struct Probe {
     before: u64,
 }
 
-/// A row that has room for a charge.
+/// A row as it will be after a charge that has room in it.
 #[derive(Clone, Copy)]
-struct Fit<'t> {
-    sub: &'t Sub,
-    spot: Spot,
-    /// Its head once it is charged.
-    head: u64,
+pub(crate) struct Fit {
+    pub(crate) reading: Reading,
+    pub(crate) head: u64,
 }
 
 /// Whether adding `hits` to the head would overflow the low 24 bits of its count. The carry would
@@ -49,71 +43,68 @@ fn carries(fmt: HeadFormat, head: u64, hits: u64) -> bool {
     fmt == WIDE && NARROW.count(head) + hits > NARROW.count_max()
 }
 
-/// One step of an insertion sort: adds `rank` to `ranks`, which is sorted and ends with an unused
-/// `u64::MAX`. Adding 3 to `[2, 5, MAX]` gives `[2, 3, 5]`.
-#[inline(always)]
-fn insert_sorted(ranks: &mut [u64], mut rank: u64) {
-    for place in ranks {
-        if rank < *place {
-            std::mem::swap(place, &mut rank);
-        }
-    }
-}
-
-/// The reading and the head of a token bucket's row after a charge, if that fits.
+/// [`Table::fit`] for a token bucket.
 #[inline(always)]
 fn fit_bucket(
     plan: &GcraPlan,
     spot: Spot,
-    charge: &Charge,
+    hits: u32,
+    burst: Option<u32>,
     now: ClusterTime,
-) -> Option<(Reading, u64)> {
+) -> Option<Fit> {
     let now_ticks = plan.ticks(now);
     // A charge's own limit can only lower the burst, so `u32::MAX` leaves the plan as it is.
-    let view = plan.with_burst(charge.limit.unwrap_or(u32::MAX));
+    let view = plan.with_burst(burst.unwrap_or(u32::MAX));
     // The debt is the time until the bucket is full again, in the plan's unit of time (ticks).
     let debt = tat_ahead(spot.head & TAT_MASK, now_ticks)
         .max(0)
         .unsigned_abs();
-    let after = view.admit(debt, charge.hits).ok()?;
-    let head = with_tat(spot.head, now_ticks.wrapping_add(after));
-    Some((view.reading(after), head))
+    let after = view.admit(debt, hits).ok()?;
+    Some(Fit {
+        reading: view.reading(after),
+        head: with_tat(spot.head, now_ticks.wrapping_add(after)),
+    })
 }
 
 impl<M: Mem> Table<M> {
-    /// Decides an enforced charge on a fixed window, or charges nothing and returns `None`. The
-    /// caller has checked that the charge has no limit of its own.
+    /// Decides an enforced charge of at least one hit, or charges nothing and returns `None`.
     #[inline(always)]
     pub(crate) fn decide_fast(
         &self,
         sub: &Sub,
+        spot: Spot,
         charge: &mut Charge,
         now: ClusterTime,
     ) -> Option<Outcome> {
-        let plan = sub.fast.as_ref()?;
-        // Constant formats, so that shifts are constants.
-        if plan.limit < NARROW_LIMIT {
-            self.decide_fixed(sub, plan, NARROW, charge, now)
-        } else {
-            self.decide_fixed(sub, plan, WIDE, charge, now)
+        match &sub.fast {
+            // Constant formats, so that shifts are constants.
+            Some(plan) if charge.limit.is_none() && plan.limit < NARROW_LIMIT => {
+                self.decide_fixed(sub, plan, NARROW, spot, charge, now)
+            }
+            Some(plan) if charge.limit.is_none() => {
+                self.decide_fixed(sub, plan, WIDE, spot, charge, now)
+            }
+            _ => {
+                let fit = self.fit(sub, spot, charge.hits, charge.limit, now)?;
+                self.commit(sub, spot, fit.head, charge.hits, now)?;
+                charge.verdict = Verdict::allowed(fit.reading);
+                charge.fail_open = None;
+                Some(Outcome::Allowed)
+            }
         }
     }
 
-    /// `decide_fast` for one head format. The general path takes a charge of 0 hits, which only
-    /// reads, and retries after a lost compare-and-swap.
+    /// `decide_fast` for a fixed window under its own limit, in one head format.
     #[inline(always)]
     fn decide_fixed(
         &self,
         sub: &Sub,
         plan: &WindowPlan,
         fmt: HeadFormat,
+        spot: Spot,
         charge: &mut Charge,
         now: ClusterTime,
     ) -> Option<Outcome> {
-        if charge.hits == 0 {
-            return None;
-        }
-        let spot = self.probe_live(sub, charge.key)?;
         let Probe {
             epoch,
             into_ns,
@@ -151,95 +142,82 @@ impl<M: Mem> Table<M> {
         Some(Outcome::Allowed)
     }
 
-    /// Decides a few enforced charges of different rules if the hits fit in all. Otherwise it
-    /// charges nothing and returns `None`.
-    ///
-    /// All rows are read before any is charged, so a concurrent request can still use up one of
-    /// them. `Err` is that denial, and reports the hits that were already charged, which stay
-    /// counted. Rows are charged in order of least remaining quota, so that such a denial most
-    /// likely comes first. spec: adm-19
-    // `inline(never)` would let the nginx module share a copy that is optimised for size.
-    pub(crate) fn decide_few(
+    /// What at least one hit would make of the row of a fixed window or a token bucket, if they fit
+    /// under `limit`, which replaces the rule's own. It charges nothing.
+    #[inline(always)]
+    pub(crate) fn fit(
         &self,
-        charges: &mut [Charge],
+        sub: &Sub,
+        spot: Spot,
+        hits: u32,
+        limit: Option<u32>,
         now: ClusterTime,
-    ) -> Option<Result<(), Decision>> {
-        if charges.len() > FEW {
-            return None;
-        }
-        let mut fits = [None; FEW];
-        let mut ranks = [u64::MAX; FEW];
-        // A bit for each rule so far. Two charges of one rule may be to the same row, and only the
-        // general path merges them. Rules that merely share a bit go there too. So do dry runs and
-        // overdrafts, which are charged even if they do not fit.
-        let mut rules = 0u64;
-        for (i, charge) in charges.iter_mut().enumerate() {
-            let bit = 1 << (charge.rule % 64);
-            if charge.overdraft.is_some() || charge.mode != Mode::Enforce || rules & bit != 0 {
-                return None;
-            }
-            rules |= bit;
-            fits[i] = Some(self.fit(self.sub(charge.rule)?, charge, now)?);
-            // Nothing is merged here, so each charge stands for its own hits.
-            charge.merged = Some(charge.hits);
-            // Least remaining quota first: charge 2 with 5 remaining has the rank 0x0502.
-            let remaining = u64::from(charge.verdict.reading.remaining) + u64::from(charge.hits);
-            let is_ordered = !self.mem.planted(Fault::FixedOrderReserve);
-            let rank = if is_ordered { remaining << 8 } else { 0 } | i as u64;
-            insert_sorted(&mut ranks[..=i], rank);
-        }
-        let mut reserved = 0;
-        for rank in &ranks[..charges.len()] {
-            // The modulo changes nothing, but spares a bounds check.
-            let at = position(*rank) % FEW;
-            let (Some(fit), Some(charge)) = (fits[at], charges.get_mut(at)) else {
-                continue;
-            };
-            if self.commit(fit, charge.hits, now).is_none() {
-                cold_path();
-                if self.retry(fit.sub, charge, now) == Outcome::Denied {
-                    return Some(Err(self.lost_race(charge.tag, reserved)));
-                }
-                // The charge got no row and was admitted uncounted, so it reserved nothing.
-                if charge.fail_open.is_some() {
-                    continue;
-                }
-            }
-            reserved += u64::from(charge.hits);
-        }
-        Some(Ok(()))
-    }
-
-    /// Admits one enforced charge, or charges nothing.
-    #[inline(always)]
-    pub(crate) fn admit_one(&self, sub: &Sub, charge: &mut Charge, now: ClusterTime) -> Option<()> {
-        let fit = self.fit(sub, charge, now)?;
-        self.commit(fit, charge.hits, now)
-    }
-
-    /// Gives a charge its verdict if it fits, without charging it. A charge that only reads (0
-    /// hits) or only checks hits (a peek) is left to the general path.
-    #[inline(always)]
-    fn fit<'t>(&self, sub: &'t Sub, charge: &mut Charge, now: ClusterTime) -> Option<Fit<'t>> {
-        if charge.hits == 0 || charge.peek > 0 {
-            return None;
-        }
-        let spot = self.probe_live(sub, charge.key)?;
-        let (reading, head) = match &sub.fast {
-            Some(plan) => self.fit_window(sub, plan, spot, charge, now)?,
-            None => fit_bucket(sub.gcra()?, spot, charge, now)?,
+    ) -> Option<Fit> {
+        let Some(plan) = &sub.fast else {
+            return fit_bucket(sub.gcra()?, spot, hits, limit, now);
         };
-        charge.verdict = Verdict::allowed(reading);
-        charge.fail_open = None;
-        Some(Fit { sub, spot, head })
+        let hits = u64::from(hits);
+        let fmt = if plan.limit < NARROW_LIMIT {
+            NARROW
+        } else {
+            WIDE
+        };
+        let probe = self.read_window(sub, plan, fmt, spot, now)?;
+        let limit = limit.unwrap_or(plan.limit);
+        let used = probe.before + hits;
+        // The head's format may not hold more than the plan's limit.
+        if used > u64::from(limit.min(plan.limit)) || carries(fmt, spot.head, hits) {
+            return None;
+        }
+        Some(Fit {
+            reading: plan.with_limit(limit).reading_within(used, probe.into_ns),
+            head: spot.head + hits,
+        })
     }
 
-    /// Installs the head that `fit` computed. `None` if another worker has changed the head.
+    /// [`Table::fit`] for a sliding window or a calendar month.
+    #[inline(never)]
+    pub(crate) fn fit_other_window(
+        &self,
+        sub: &Sub,
+        spot: Spot,
+        hits: u32,
+        limit: Option<u32>,
+        now: ClusterTime,
+    ) -> Option<Fit> {
+        let plan = sub.plan.as_window()?;
+        if sub.shares || sub.fast.is_some() {
+            return None;
+        }
+        let plan = plan.with_limit(limit.unwrap_or(plan.limit));
+        let fmt = sub.format;
+        let time = EpochTime::of(&plan, now);
+        if !fmt.is_live_in(spot.head, time.epoch) {
+            return None;
+        }
+        let view = self.view(sub, &plan, fmt, spot, time);
+        let count = view.current + u64::from(hits);
+        (plan.fits(view.used, hits) && count <= fmt.count_max()).then(|| Fit {
+            reading: self.reading(sub, &plan, spot, time, &view.with_hits(hits)),
+            head: fmt.with(spot.head, view.epoch, count),
+        })
+    }
+
+    /// Installs the head of a [`Fit`]. `None` if another worker has changed the head.
     #[inline(always)]
-    fn commit(&self, fit: Fit<'_>, hits: u32, now: ClusterTime) -> Option<()> {
-        let Fit { sub, spot, head } = fit;
+    pub(crate) fn commit(
+        &self,
+        sub: &Sub,
+        spot: Spot,
+        head: u64,
+        hits: u32,
+        now: ClusterTime,
+    ) -> Option<()> {
+        if self.mem.planted(Fault::MarkBeforeReserve) {
+            self.mark_dirty(spot.line_index);
+        }
         match sub.gcra() {
-            Some(plan) => self.commit_bucket(fit, plan, hits, now)?,
+            Some(plan) => self.commit_bucket(sub, plan, spot, head, hits, now)?,
             None => {
                 let base = sub.pool.rows + spot.line_index * LINE;
                 self.mem.cas(base + HEAD, spot.head, head).ok()?;
@@ -247,44 +225,6 @@ impl<M: Mem> Table<M> {
         }
         self.mark_reserved(spot.line_index);
         Some(())
-    }
-
-    /// The reading and the head of a fixed window's row after a charge, if that fits.
-    #[inline(always)]
-    fn fit_window(
-        &self,
-        sub: &Sub,
-        plan: &WindowPlan,
-        spot: Spot,
-        charge: &Charge,
-        now: ClusterTime,
-    ) -> Option<(Reading, u64)> {
-        let hits = u64::from(charge.hits);
-        let fmt = if plan.limit < NARROW_LIMIT {
-            NARROW
-        } else {
-            WIDE
-        };
-        let probe = self.read_window(sub, plan, fmt, spot, now)?;
-        let limit = charge.limit.unwrap_or(plan.limit);
-        let used = probe.before + hits;
-        // The head's format may not hold more than the plan's limit.
-        if used > u64::from(limit.min(plan.limit)) || carries(fmt, spot.head, hits) {
-            return None;
-        }
-        let reading = plan.with_limit(limit).reading_within(used, probe.into_ns);
-        Some((reading, spot.head + hits))
-    }
-
-    /// Charges by the general path, after another worker changed the head first.
-    #[cold]
-    #[inline(never)]
-    fn retry(&self, sub: &Sub, charge: &mut Charge, now: ClusterTime) -> Outcome {
-        let op = charge.op(charge.hits, Act::Enforce);
-        let (verdict, fail_open) = self.charge(sub, charge.key, op, None, now);
-        charge.verdict = verdict;
-        charge.fail_open = fail_open;
-        verdict.outcome
     }
 
     /// Charges a token bucket, and adds the hits to the count that is replicated.
@@ -296,16 +236,14 @@ impl<M: Mem> Table<M> {
     #[inline(always)]
     fn commit_bucket(
         &self,
-        fit: Fit<'_>,
+        sub: &Sub,
         plan: &GcraPlan,
+        spot: Spot,
+        head: u64,
         hits: u32,
         now: ClusterTime,
     ) -> Option<()> {
-        let Fit { sub, spot, head } = fit;
         let (interval, _) = plan.split(now);
-        if self.mem.planted(Fault::MarkBeforeReserve) {
-            self.mark_dirty(spot.line_index);
-        }
         let base = sub.pool.rows + spot.line_index * LINE;
         let parity = (interval & 1) as usize;
         // The high half of a count's word is its generation and interval. It also changes if
@@ -344,7 +282,7 @@ impl<M: Mem> Table<M> {
     /// The row is nearly always the first with the key's fingerprint in the likeliest set, so only
     /// that row is checked inline.
     #[inline(always)]
-    fn probe_live(&self, sub: &Sub, key: Key) -> Option<Spot> {
+    pub(crate) fn probe_live(&self, sub: &Sub, key: Key) -> Option<Spot> {
         let mix = Mix::of(sub, key);
         let has_many_rows = self.is_beyond_caches(sub);
         if has_many_rows {

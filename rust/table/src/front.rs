@@ -88,7 +88,7 @@ impl Lookup {
     pub(crate) fn front_as_last_choice(&self, sub: &Sub) -> Option<usize> {
         // The lowest bit of a fingerprint is always 1, so the next two bits pick one key in four.
         let is_drawn = (self.fp() >> 1) % 4 == 0;
-        (sub.has_front() && is_drawn).then_some(self.front)
+        (sub.has_front() && is_drawn).then_some(self.front())
     }
 }
 

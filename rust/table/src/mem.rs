@@ -69,11 +69,57 @@ pub trait Mem: Sync {
         first_tag_by_word(self, i, words, fp_twice)
     }
 
+    /// A bit for each of those tags that has the fingerprint. The fingerprint 0 may also match tags
+    /// that are not in use.
+    #[inline(always)]
+    fn tag_matches(&self, i: usize, words: usize, fp_twice: u64) -> u32 {
+        let mut matches = 0;
+        for at in 0..words {
+            // Bits 31 and 63 flag the two tags of a word.
+            let hits = tag_hits(self.load(i + at), fp_twice);
+            matches |= ((hits >> 31 | hits >> 62) & 0b11) << (2 * at);
+        }
+        u32::try_from(matches).unwrap_or(u32::MAX)
+    }
+
     /// Whether a bug is injected. Always false in production, so the branch is compiled away. The
     /// model checker injects one at a time, and must then find a counter-example.
     #[inline(always)]
     fn planted(&self, _fault: Fault) -> bool {
         false
+    }
+}
+
+/// Some ways of a set, with a bit for each. It yields them in ascending order.
+#[derive(Clone, Debug)]
+pub(crate) struct Ways(pub(crate) u32);
+
+impl Ways {
+    /// Removes a way, and returns whether it was among them.
+    #[inline(always)]
+    pub(crate) fn remove(&mut self, way: usize) -> bool {
+        let had = self.0 >> way & 1 == 1;
+        self.0 &= !(1 << way);
+        had
+    }
+
+    #[inline(always)]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0 == 0
+    }
+}
+
+impl Iterator for Ways {
+    type Item = usize;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<usize> {
+        if self.is_empty() {
+            return None;
+        }
+        let way = self.0.trailing_zeros() as usize;
+        self.0 &= self.0 - 1;
+        Some(way)
     }
 }
 
@@ -139,6 +185,10 @@ impl<M: Mem + Send> Mem for std::sync::Arc<M> {
     #[inline(always)]
     fn first_tag(&self, i: usize, words: usize, fp_twice: u64) -> Option<usize> {
         (**self).first_tag(i, words, fp_twice)
+    }
+    #[inline(always)]
+    fn tag_matches(&self, i: usize, words: usize, fp_twice: u64) -> u32 {
+        (**self).tag_matches(i, words, fp_twice)
     }
     #[inline(always)]
     fn planted(&self, fault: Fault) -> bool {

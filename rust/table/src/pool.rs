@@ -5,7 +5,7 @@
 
 use crate::Table;
 use crate::layout::{HEAD, KEY_A, KEY_B, Pool, Sub, TAG_LINE};
-use crate::mem::{Fault, Mem};
+use crate::mem::{Fault, Mem, Ways};
 use crate::stats::Stat;
 use crate::word::{COMMON_GEN_MASK, NARROW, Spot, State, TAT_MASK, index, tag_half};
 use gabion_rule::Key;
@@ -69,8 +69,7 @@ impl<M: Mem> Table<M> {
         pool: &'t Pool,
         set: usize,
     ) -> impl Iterator<Item = Row<'t>> {
-        (0..pool.ways)
-            .filter(move |&way| self.was_used(pool, set, way))
+        self.used_ways(pool, set)
             .filter_map(move |way| self.live_row(pool, pool.line_index(set, way)))
     }
 
@@ -78,6 +77,13 @@ impl<M: Mem> Table<M> {
     /// the lines. Skipping unused lines keeps their pages from becoming resident.
     pub(crate) fn was_used(&self, pool: &Pool, set: usize, way: usize) -> bool {
         tag_half(self.mem.load(pool.tags + set * TAG_LINE + way / 2), way) != 0
+    }
+
+    /// The ways of a set for which [`Table::was_used`] holds.
+    #[inline(always)]
+    pub(crate) fn used_ways(&self, pool: &Pool, set: usize) -> Ways {
+        let Ways(unused) = self.tagged_ways(pool, set, 0);
+        Ways(!unused & ((1 << pool.ways) - 1))
     }
 
     /// What a line belongs to. A tail line is followed back to the first line of its row.

@@ -4,19 +4,18 @@
 
 use crate::Table;
 use crate::evict::Claimant;
-use crate::layout::{HEAD, KEY_A, KEY_B, REFS_A_WORD, Sub, TAG_LINE};
-use crate::mem::Mem;
+use crate::layout::{HEAD, KEY_A, KEY_B, Pool, REFS_A_WORD, Sub, TAG_LINE};
+use crate::mem::{Mem, Ways};
 use crate::types::FailOpen;
-use crate::word::{FP_MASK, HeadFormat, Spot, index, tag_hits};
+use crate::word::{FP_MASK, HeadFormat, Spot, index};
 use gabion_rule::{ClusterTime, Key, RuleIdx};
 
 /// A key's candidate sets and its fingerprint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lookup {
-    /// Its first and second set.
-    pub(crate) sets: [usize; 2],
-    /// Its set in the front, or without a front, its first set.
-    pub(crate) front: usize,
+    /// Its set in the front, and its first and second set. Without a front, the first set stands
+    /// for that too.
+    candidates: [usize; 3],
     /// The fingerprint in both halves of a word; never 0 in either, so that a tag that was never
     /// set does not match.
     pub(crate) fp_twice: u64,
@@ -113,8 +112,7 @@ impl Lookup {
         let mix = Mix::of(sub, key);
         let fp_twice = mix.fp_twice();
         Lookup {
-            sets: [mix.first(sub), mix.second(sub)],
-            front: mix.front(sub),
+            candidates: [mix.front(sub), mix.first(sub), mix.second(sub)],
             fp_twice,
         }
     }
@@ -124,21 +122,30 @@ impl Lookup {
         self.fp_twice & FP_MASK
     }
 
+    #[inline(always)]
+    pub(crate) fn front(&self) -> usize {
+        self.candidates[0]
+    }
+
+    /// The first and the second set.
+    #[inline(always)]
+    pub(crate) fn sets(&self) -> [usize; 2] {
+        let [_, sets @ ..] = self.candidates;
+        sets
+    }
+
     /// All candidate sets without duplicates, the front first.
     #[inline(always)]
-    pub(crate) fn all(&self) -> impl Iterator<Item = usize> + '_ {
-        let front = (self.front != self.sets[0]).then_some(self.front);
-        front.into_iter().chain(self.distinct().iter().copied())
+    pub(crate) fn all(&self) -> &[usize] {
+        let [front, first, second] = self.candidates;
+        &self.candidates[usize::from(front == first)..3 - usize::from(first == second)]
     }
 
     /// The first and the second set without duplicates.
     #[inline(always)]
     pub(crate) fn distinct(&self) -> &[usize] {
-        if self.sets[0] == self.sets[1] {
-            &self.sets[..1]
-        } else {
-            &self.sets
-        }
+        let [first, second] = self.sets();
+        &self.candidates[1..3 - usize::from(first == second)]
     }
 }
 
@@ -152,8 +159,12 @@ impl<M: Mem> Table<M> {
         lookup: &Lookup,
         key: Key,
     ) -> Option<Spot> {
-        let mut sets = lookup.all();
-        sets.find_map(|set| self.find_in(sub, fmt, set, lookup.fp_twice, key, usize::MAX))
+        for &set in lookup.all() {
+            if let Some(spot) = self.find_in(sub, fmt, set, lookup.fp_twice, key, usize::MAX) {
+                return Some(spot);
+            }
+        }
+        None
     }
 
     /// The row of `key`, copied from the predecessor table if this one has none yet.
@@ -260,6 +271,13 @@ impl<M: Mem> Table<M> {
         Some(sub.pool.line_index(set, way))
     }
 
+    /// The ways of `set` with this fingerprint.
+    #[inline(always)]
+    pub(crate) fn tagged_ways(&self, pool: &Pool, set: usize, fp_twice: u64) -> Ways {
+        let line = pool.tags + set * TAG_LINE;
+        Ways(self.mem.tag_matches(line, pool.tag_words, fp_twice))
+    }
+
     /// The first row of `key` in one set, other than the line `except`. With `usize::MAX`, no line
     /// is left out.
     #[inline(always)]
@@ -272,19 +290,12 @@ impl<M: Mem> Table<M> {
         key: Key,
         except: usize,
     ) -> Option<Spot> {
-        let line = sub.pool.tags + set * TAG_LINE;
-        for i in 0..sub.pool.tag_words {
-            let mut hits = tag_hits(self.mem.load(line + i), fp_twice);
-            while hits != 0 {
-                // Bits 31 and 63 flag the low and the high half; `>> 5` makes them 0 and 1.
-                let way = i * 2 + (hits.trailing_zeros() >> 5) as usize;
-                let line_index = sub.pool.line_index(set, way);
-                if line_index != except
-                    && let Some(head) = self.row_of(sub, fmt, line_index, key)
-                {
-                    return Some(Spot { line_index, head });
-                }
-                hits &= hits - 1;
+        for way in self.tagged_ways(&sub.pool, set, fp_twice) {
+            let line_index = sub.pool.line_index(set, way);
+            if line_index != except
+                && let Some(head) = self.row_of(sub, fmt, line_index, key)
+            {
+                return Some(Spot { line_index, head });
             }
         }
         None

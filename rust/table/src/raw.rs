@@ -97,7 +97,15 @@ impl Mem for RawMem {
         if self.owned.is_none() {
             return crate::mem::first_tag_by_word(self, i, words, fp_twice);
         }
-        tags::first(self.words()[i..].first_chunk()?, fp_twice)
+        crate::mem::Ways(self.tag_matches(i, words, fp_twice)).next()
+    }
+    #[cfg(all(target_arch = "x86_64", not(miri)))]
+    #[inline(always)]
+    fn tag_matches(&self, i: usize, _words: usize, fp_twice: u64) -> u32 {
+        match self.words()[i..].first_chunk() {
+            Some(line) => tags::matches(line, fp_twice),
+            None => 0,
+        }
     }
     #[inline(always)]
     fn load_seq(&self, i: usize) -> u64 {

@@ -245,10 +245,10 @@ impl<M: Mem> Table<M> {
             // Tell the other members that this rule has refunds.
             let mark = RowOp::of(1, None, Act::Saturate);
             let spot = self.live_or_claimed(sub, Key::REFUND_MARK, now).ok();
-            self.charge(sub, Key::REFUND_MARK, mark, spot, now);
+            self.charge(sub, Key::REFUND_MARK, mark, spot.into(), now);
             let op = RowOp::of(hits, most.try_into().ok(), Act::Enforce);
             let spot = self.live_or_claimed(sub, key.refunds(), now).ok();
-            let (verdict, fail_open) = self.charge(sub, key.refunds(), op, spot, now);
+            let (verdict, fail_open) = self.charge(sub, key.refunds(), op, spot.into(), now);
             // There was no row for the refund, so nothing was refunded.
             if fail_open.is_some() {
                 return Some(0);

@@ -4,7 +4,7 @@
 use std::cmp::Ordering;
 
 use crate::Table;
-use crate::layout::{HEAD, RING, Sub};
+use crate::layout::{HEAD, LINE, RING, Sub};
 use crate::mem::{Fault, Mem};
 use crate::word::{
     HeadFormat, Spot, epoch_ahead, index, tagged, tagged_count, tagged_epoch, tagged_is_of,
@@ -48,7 +48,26 @@ pub(crate) struct View {
     /// Local and remote hits that count.
     pub(crate) used: u64,
     /// Age of the oldest bucket that has any of them.
-    pub(crate) oldest_age: u64,
+    oldest_age: u64,
+    /// The hits of that bucket, before any proration, if it is closed.
+    oldest_hits: u64,
+}
+
+impl View {
+    /// The same row after a charge.
+    #[inline(always)]
+    pub(crate) fn with_hits(self, hits: u32) -> View {
+        let used = self.used.saturating_add(u64::from(hits));
+        View { used, ..self }
+    }
+}
+
+/// What the buckets of a window add up to. The fields are those of [`View`].
+#[derive(Clone, Copy, Debug, Default)]
+struct Sum {
+    used: u64,
+    oldest_age: u64,
+    oldest_hits: u64,
 }
 
 /// A head's epoch relative to now. The fields are those of [`View`].
@@ -115,14 +134,17 @@ impl<M: Mem> Table<M> {
         let count = if time.void { 0 } else { fmt.count(spot.head) };
         let current = if time.head_age == 0 { count } else { 0 };
         // A fixed window has only one remote word to add to the head.
-        let (used, oldest_age) = if plan.closed == 0 {
+        let sum = if plan.closed == 0 {
             let at = sub.row(spot.line_index) + sub.remote_at + remote_index(sub, time.epoch);
             let word = self.mem.load(at);
             // The high half of a word is its generation and epoch, so one comparison checks both.
             let of_now = tagged(fmt.generation(spot.head), time.epoch, 0) >> 32;
             let counts = word >> 32 == of_now || self.mem.planted(Fault::RejectSkipsRecheck);
             let remote = if counts { tagged_count(word) } else { 0 };
-            (current + u64::from(remote), 0)
+            Sum {
+                used: current + u64::from(remote),
+                ..Sum::default()
+            }
         } else {
             self.sum(sub, plan, fmt, spot, time, count)
         };
@@ -132,12 +154,13 @@ impl<M: Mem> Table<M> {
             current,
             head_age: time.head_age,
             void: time.void,
-            used,
-            oldest_age,
+            used: sum.used,
+            oldest_age: sum.oldest_age,
+            oldest_hits: sum.oldest_hits,
         }
     }
 
-    /// The hits that count in a sliding window, and the age of the oldest bucket that has any.
+    /// Adds up a sliding window.
     fn sum(
         &self,
         sub: &Sub,
@@ -146,23 +169,33 @@ impl<M: Mem> Table<M> {
         spot: Spot,
         time: HeadTime,
         count: u64,
-    ) -> (u64, u64) {
+    ) -> Sum {
         let closed = u64::from(plan.closed);
-        let mut younger = 0u64;
-        let mut oldest = 0u64;
-        let mut oldest_age = 0u64;
+        // The bucket of that age is leaving the window, and may count only in part.
+        let mut leaving = 0u64;
+        let mut sum = Sum::default();
         self.each_counted(sub, plan, fmt, spot, time, count, |age, hits| {
-            if hits > 0 {
-                oldest_age = oldest_age.max(age);
-            }
             if age == closed {
-                oldest += hits;
-            } else {
-                younger += hits;
+                leaving += hits;
+                return;
+            }
+            sum.used += hits;
+            if age > sum.oldest_age && hits > 0 {
+                sum.oldest_age = age;
+                sum.oldest_hits = 0;
+            }
+            if age == sum.oldest_age {
+                sum.oldest_hits += hits;
             }
         });
-        let used = younger.saturating_add(plan.oldest_share(oldest, time.into_ns));
-        (used, oldest_age)
+        match plan.oldest_share(leaving, time.into_ns) {
+            0 => sum,
+            share => Sum {
+                used: sum.used.saturating_add(share),
+                oldest_age: closed,
+                oldest_hits: leaving,
+            },
+        }
     }
 
     /// Calls `f(age, hits)` for every word that counts in a sliding window.
@@ -188,19 +221,23 @@ impl<M: Mem> Table<M> {
         let base = sub.row(spot.line_index);
         // Only closed buckets older than the head count. A word for the head's own epoch was
         // written by a worker that is about to advance the head, which still has that count.
-        for i in RING..RING + sub.ring {
-            let word = self.mem.load(base + sub.offset(i));
-            let age = epoch_ahead(&self.mem, time.epoch, tagged_epoch(word));
-            if age > head_age && age <= closed && (any || tagged_is_of(word, generation)) {
-                f(age.unsigned_abs(), u64::from(tagged_count(word)));
+        let mut least_age = head_age.saturating_add(1);
+        let mut offset = RING;
+        for words in [sub.ring, sub.remote] {
+            for _ in 0..words {
+                let word = self.mem.load(base + offset);
+                // As in `Sub::offset`, the head of each tail line is skipped.
+                offset += 1 + usize::from(offset % LINE == HEAD - 1);
+                if tagged_count(word) == 0 {
+                    continue;
+                }
+                let age = epoch_ahead(&self.mem, time.epoch, tagged_epoch(word));
+                if age >= least_age && age <= closed && (any || tagged_is_of(word, generation)) {
+                    f(age.unsigned_abs(), u64::from(tagged_count(word)));
+                }
             }
-        }
-        for i in sub.remote_at..sub.remote_at + sub.remote {
-            let word = self.mem.load(base + sub.offset(i));
-            let age = epoch_ahead(&self.mem, time.epoch, tagged_epoch(word));
-            if age >= 0 && age <= closed && (any || tagged_is_of(word, generation)) {
-                f(age.unsigned_abs(), u64::from(tagged_count(word)));
-            }
+            // The remote totals follow the ring, and count at any age.
+            least_age = 0;
         }
     }
 
@@ -273,15 +310,21 @@ impl<M: Mem> Table<M> {
         if plan.closed == 0 || view.used == 0 {
             return reading;
         }
-        if plan.sliding != Sliding::Weighted && plan.fits(view.used, 0) {
-            // `remaining` rises when the oldest bucket with hits leaves the window.
+        if !plan.fits(view.used, 0) {
+            // The usage is over the limit, so `remaining` rises only once a hit fits again.
+            reading.reset_ns = self.window_wait_ns(sub, plan, sub.format, spot, now, 1);
+        } else if plan.sliding == Sliding::Weighted {
+            // `remaining` rises when the oldest bucket with hits has lost one by proration.
+            let hits = match view.oldest_age {
+                0 => view.used,
+                _ => view.oldest_hits,
+            };
+            let fall_ns = plan.first_fall_ns(view.oldest_age, hits, view.into_ns);
+            reading.reset_ns = fall_ns + lag_ns(plan, now, view.epoch);
+        } else {
+            // It rises when that bucket leaves the window.
             let buckets = u64::from(plan.closed) - view.oldest_age;
             reading.reset_ns = reading.reset_ns.saturating_add(buckets * plan.bucket_ns);
-        } else {
-            // The oldest bucket is prorated, or the usage is over the limit, so ask when one more
-            // hit than now would fit.
-            let more = reading.remaining.saturating_add(1);
-            reading.reset_ns = self.window_wait_ns(sub, plan, sub.format, spot, now, more);
         }
         reading
     }

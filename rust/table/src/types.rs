@@ -1,6 +1,7 @@
 //! The table's inputs, outputs and errors.
 
 use crate::limits::OPEN_LIMIT;
+use crate::word::Spot;
 use gabion_admit::{GcraPlan, Outcome, Pacing, Plan, Reading, Verdict};
 use gabion_rule::own_limits::counted_algorithm;
 use gabion_rule::{ClusterTime, CounterIdentity, Key, Mode, Rule, RuleIdx};
@@ -83,15 +84,35 @@ pub struct Charge {
     pub(crate) overdraft: Option<Overdraft>,
     /// See [`Charge::ignoring_shares`].
     pub(crate) ignores_shares: bool,
-    /// Where the row was when the decision read it, which spares a second lookup to charge it.
-    pub(crate) spot: Option<crate::word::Spot>,
+    /// What the decision found when it read the counter, which spares a second lookup to charge it.
+    pub(crate) found: Found,
     /// The hits to charge, once a request's charges to the same counter are added up in one of
     /// them. `None` for the others, and for a charge that is not counted.
     pub(crate) merged: Option<u32>,
 }
 
+/// What a lookup has found of a key's row.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Found {
+    /// The key still has to be looked up.
+    Unknown,
+    /// The key has no live row, and can inherit none.
+    Missing,
+    Row(Spot),
+    /// A row with room for the charge, and its head once it is charged.
+    Fit(Spot, u64),
+}
+
+impl From<Option<Spot>> for Found {
+    #[inline]
+    fn from(spot: Option<Spot>) -> Found {
+        spot.map_or(Found::Unknown, Found::Row)
+    }
+}
+
 impl Charge {
     /// A charge that has not been decided yet.
+    #[inline]
     pub fn new(rule: RuleIdx, key: Key, hits: u32, mode: Mode, tag: u8) -> Charge {
         Charge {
             rule,
@@ -110,7 +131,7 @@ impl Charge {
             fail_open: None,
             overdraft: None,
             ignores_shares: false,
-            spot: None,
+            found: Found::Unknown,
             merged: Some(hits),
         }
     }
@@ -122,6 +143,7 @@ impl Charge {
     /// of the limit, until the count saturates. So N requests in flight can exceed the limit by N -
     /// 1 hits, unless the rule has `pace: exact`.
     // defines: adm-33
+    #[inline]
     pub fn peeking(self) -> Charge {
         Charge {
             peek: self.hits.max(self.peek),

@@ -12,7 +12,7 @@ use crate::Table;
 use crate::charge::{Act, RowOp};
 use crate::layout::Sub;
 use crate::mem::Mem;
-use crate::types::FailOpen;
+use crate::types::{FailOpen, Found};
 use crate::word::{Spot, tagged, tagged_count};
 
 impl<M: Mem> Table<M> {
@@ -52,7 +52,7 @@ impl<M: Mem> Table<M> {
         if op.hits == 0 {
             return None;
         }
-        let (_, fail_open) = self.charge(sub, key, op, None, now);
+        let (_, fail_open) = self.charge(sub, key, op, Found::Unknown, now);
         fail_open
     }
 

@@ -8,11 +8,10 @@ use gabion_rule::{ClusterTime, Key, RuleIdx};
 use super::owed_ticks;
 use crate::Table;
 use crate::charge::{Act, RowOp};
-use crate::layout::{Sub, TAG_LINE};
+use crate::layout::Sub;
 use crate::mem::Mem;
 use crate::pool::Row;
 use crate::probe::Lookup;
-use crate::word::tag_hits;
 
 impl<M: Mem> Table<M> {
     /// Visits the plans that a key has had lately, each with the parts that its marker owes. During
@@ -45,28 +44,21 @@ impl<M: Mem> Table<M> {
     ) {
         let Some(bucket) = sub.gcra() else { return };
         let lookup = Lookup::of(sub, family(key));
-        for set in lookup.all() {
-            for word in 0..sub.pool.tag_words {
-                let tags = self.mem.load(sub.pool.tags + set * TAG_LINE + word);
-                let mut hits = tag_hits(tags, lookup.fp_twice);
-                while hits != 0 {
-                    // Bits 31 and 63 flag the two tags of a word; `>> 5` makes them 0 and 1.
-                    let way = word * 2 + (hits.trailing_zeros() >> 5) as usize;
-                    hits &= hits - 1;
-                    let row = self.live_row(&sub.pool, sub.pool.line_index(set, way));
-                    let Some(Row {
-                        key: marker, spot, ..
-                    }) = row.filter(|row| row.sub.rule == sub.rule)
-                    else {
-                        continue;
-                    };
-                    let parts = owed_ticks(spot, bucket.ticks(now)) >> bucket.tick_shift();
-                    // A fingerprint can match by chance, and a marker without debt has lapsed.
-                    if let Some(plan) = KeyPlan::of_marker(key, marker)
-                        && parts > 0
-                    {
-                        visit(plan, parts);
-                    }
+        for &set in lookup.all() {
+            for way in self.tagged_ways(&sub.pool, set, lookup.fp_twice) {
+                let row = self.live_row(&sub.pool, sub.pool.line_index(set, way));
+                let Some(Row {
+                    key: marker, spot, ..
+                }) = row.filter(|row| row.sub.rule == sub.rule)
+                else {
+                    continue;
+                };
+                let parts = owed_ticks(spot, bucket.ticks(now)) >> bucket.tick_shift();
+                // A fingerprint can match by chance, and a marker without debt has lapsed.
+                if let Some(plan) = KeyPlan::of_marker(key, marker)
+                    && parts > 0
+                {
+                    visit(plan, parts);
                 }
             }
         }
@@ -130,7 +122,7 @@ impl<M: Mem> Table<M> {
             return before.used;
         }
         let spot = self.live_or_claimed(sub, row, now).ok();
-        let (verdict, _) = self.charge(sub, row, op, spot, now);
+        let (verdict, _) = self.charge(sub, row, op, spot.into(), now);
         verdict.reading.used
     }
 

@@ -6,9 +6,9 @@ use std::sync::atomic::AtomicU64;
 
 use crate::layout::TAG_LINE;
 
-/// The first way whose tag has the fingerprint that is in each half of `fp_twice`.
+/// A bit for each way whose tag has the fingerprint that is in each half of `fp_twice`.
 #[inline(always)]
-pub(super) fn first(line: &[AtomicU64; TAG_LINE], fp_twice: u64) -> Option<usize> {
+pub(super) fn matches(line: &[AtomicU64; TAG_LINE], fp_twice: u64) -> u32 {
     let matches: u32;
     // A shift by 8 drops a tag's generation: 0x05abcdef becomes 0xabcdef00. The results of the four
     // comparisons are then packed into a byte for each way, and those into a bit for each way.
@@ -47,7 +47,7 @@ pub(super) fn first(line: &[AtomicU64; TAG_LINE], fp_twice: u64) -> Option<usize
             options(nostack, preserves_flags, readonly),
         );
     }
-    (matches != 0).then(|| matches.trailing_zeros() as usize)
+    matches
 }
 
 #[cfg(test)]
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_way_with_the_fingerprint_is_found_whatever_its_generation() {
+    fn each_way_with_the_fingerprint_is_found_whatever_its_generation() {
         let fp = 0x00ab_cdef_u64;
         // A bit for each way that has the fingerprint. The others differ from it in one bit.
         for ways in 0..=u16::MAX {
@@ -64,8 +64,7 @@ mod tests {
                 (way as u64 * 17) << 24 | fp ^ differs
             };
             let line = std::array::from_fn(|i| AtomicU64::new(tag(2 * i + 1) << 32 | tag(2 * i)));
-            let expected = (0..16).find(|way| ways >> way & 1 == 1);
-            assert_eq!(first(&line, fp << 32 | fp), expected, "{ways:#b}");
+            assert_eq!(matches(&line, fp << 32 | fp), u32::from(ways));
         }
     }
 }

@@ -14,7 +14,7 @@ fn line_indexes(table: &Table<RawMem>) -> Vec<(usize, Option<usize>)> {
     let line_indexes = (0..KEYS).map(|k| {
         let lookup = Lookup::of(sub, key(k));
         let row = table.find(sub, sub.format, &lookup, key(k)).unwrap();
-        let first = table.first_tagged(sub, lookup.front, lookup.fp_twice);
+        let first = table.first_tagged(sub, lookup.front(), lookup.fp_twice);
         (row.line_index, first)
     });
     line_indexes.collect()

@@ -169,7 +169,7 @@ impl<M: Mem> Table<M> {
     fn add_units(&self, sub: &Sub, row: Key, units: u32, now: ClusterTime) -> Option<FailOpen> {
         let spot = self.live_or_claimed(sub, row, now).ok();
         let op = RowOp::of(units, None, Act::Saturate);
-        let (_, fail_open) = self.charge(sub, row, op, spot, now);
+        let (_, fail_open) = self.charge(sub, row, op, spot.into(), now);
         fail_open
     }
 
