@@ -14,8 +14,8 @@ use crate::{Plan, Reading, Verdict};
 pub struct Place {
     /// Its size and timeout.
     pub queue: Queue,
-    /// Whether every request asks the key's owner. Otherwise requests ask only while a mark
-    /// ([`mark_id`]) shows that the key has waiters.
+    /// Whether every request in a cluster asks the key's owner. Otherwise requests ask only while a
+    /// mark ([`mark_id`]) shows that the key has waiters.
     pub is_exact: bool,
     /// The tenant on whose behalf the request waits: a hash of its value of the rule's `fair_by`.
     /// Tenants are served in turn.

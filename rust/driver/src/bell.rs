@@ -1,14 +1,16 @@
-//! Lets other processes wake the driver from a rest.
+//! Lets other processes wake the driver.
 //!
 //! In nginx, most requests are served by workers that do not run the driver. Each request records
-//! its arrival in shared memory, and only the request that ends a rest writes to a pipe on which
-//! the driver waits. spec: pmp-18
+//! its arrival and its hits in shared memory, and only the request that must wake the driver writes
+//! to a pipe on which the driver waits. spec: pmp-8, pmp-18
 
 use std::io::{self, PipeReader, PipeWriter, Write as _};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use gabion_pipeline::idle::Idle;
+use gabion_admit::Reading;
+use gabion_pipeline::Finding;
+use gabion_pipeline::idle::Traffic;
 use tokio::net::unix::pipe::Receiver;
 
 use crate::clock::monotonic_now;
@@ -18,21 +20,21 @@ use crate::wake::HitWaker;
 /// inherit it.
 #[derive(Debug)]
 pub struct Bell {
-    idle: &'static Idle,
+    traffic: &'static Traffic,
     reader: PipeReader,
     writer: PipeWriter,
 }
 
 impl Bell {
-    /// `idle` must be in memory that the processes will share.
+    /// `traffic` must be in memory that the processes will share.
     ///
     /// # Errors
     /// The system provides no pipe.
-    pub fn new(idle: &'static Idle) -> io::Result<Bell> {
+    pub fn new(traffic: &'static Traffic) -> io::Result<Bell> {
         let (reader, writer) = io::pipe()?;
         rustix::io::ioctl_fionbio(&writer, true)?;
         Ok(Bell {
-            idle,
+            traffic,
             reader,
             writer,
         })
@@ -42,7 +44,23 @@ impl Bell {
     /// end of a request can also change counts, when it frees a slot or is charged its cost.
     #[inline(always)]
     pub fn note_request(&self) {
-        if self.idle.note_request(monotonic_now) {
+        if self.traffic.idle.note_request(monotonic_now) {
+            self.ring();
+        }
+    }
+
+    /// Notes a finding, given whether its request was `denied`.
+    #[inline(always)]
+    pub fn note(&self, finding: Finding<'_>, denied: bool) {
+        if self.traffic.allowance.note(finding, denied, monotonic_now) {
+            self.ring();
+        }
+    }
+
+    /// Notes a slot that has no finding, and has left the key with this id at `reading`.
+    #[inline(always)]
+    pub fn note_slot(&self, id: u64, reading: &Reading) {
+        if self.traffic.allowance.note_slot(id, reading, monotonic_now) {
             self.ring();
         }
     }
@@ -58,7 +76,8 @@ impl Bell {
         let pipe = Receiver::from_owned_fd(OwnedFd::from(self.reader.try_clone()?))?;
         // This allows the driver to rest, so it comes only after the pipe has been registered. From
         // now on the driver uses the shared record instead of its own.
-        waker.shared_idle.get_or_init(|| self.idle);
+        self.traffic.allowance.attach();
+        waker.shared.get_or_init(|| self.traffic);
         loop {
             pipe.readable().await?;
             // The bytes mean nothing. Emptying the pipe turns any number of rings into one wake-up.
@@ -87,11 +106,12 @@ mod tests {
         let plan = Plan {
             now: Monotonic::ZERO,
             longest_ns: u64::MAX,
+            doze_ns: 0,
             deadline: None,
         };
         let sleep = PollSchedule::default().sleep(Monotonic::ZERO, 0, 0, None);
-        rest.start_poll(waker.idle().unwrap(), Monotonic::ZERO);
-        rest.begin(waker.idle().unwrap(), sleep, plan);
+        rest.start_poll(&waker.traffic().idle, Monotonic::ZERO);
+        rest.begin(waker.traffic(), sleep, plan);
         assert!(rest.is_resting() && waker.roused().now_or_never().is_none());
         bell.note_request();
         waker.roused().await;

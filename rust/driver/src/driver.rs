@@ -156,10 +156,10 @@ impl DriverHandle {
         Arc::clone(&self.clock)
     }
 
-    /// Lets the driver poll the table less often. From now on the caller must pass every decision
-    /// to [`HitWaker::report`].
+    /// Lets the driver poll the table less often. From now on the caller must pass every finding
+    /// to [`HitWaker::note`], and every request to [`HitWaker::note_request`].
     pub fn attach_waker(&self) -> Arc<HitWaker> {
-        self.shared.waker.allowance.attach();
+        self.shared.waker.own.allowance.attach();
         Arc::clone(&self.shared.waker)
     }
 
@@ -323,9 +323,8 @@ impl DriverHandle {
         self.shared.waker.rouse();
     }
 
-    /// Lets the driver suspend its frequent polling while requests are rare, although other
-    /// processes serve them, as in nginx. Those processes wake it through the bell, which is a
-    /// pipe. From now on, every request must be passed to [`Bell::note_request`].
+    /// As [`DriverHandle::attach_waker`], where other processes serve the requests, as in nginx.
+    /// They report to the bell, which wakes the driver through a pipe.
     pub fn listen_to(&self, bell: &'static Bell) {
         let waker = Arc::clone(&self.shared.waker);
         self.runtime.spawn(async move {

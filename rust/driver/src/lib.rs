@@ -53,7 +53,6 @@ pub use entropy::{new_incarnation, random_incarnation, random_node_id};
 pub use error::{ClusterIdError, DriverError};
 pub use exact::ExactLink;
 pub use exports::{Billing, Circumstances, KnownKeys, StateLoss};
-pub use gabion_pipeline::wake::HitWeight;
 pub use memory::{memory_bound, size_tunables};
 pub use monitor::{Hosting, Terms};
 pub use replace::{Next, Replacer};

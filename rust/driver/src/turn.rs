@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use gabion_node::{Effect, Input, Node, Now};
+use gabion_pipeline::allowance::Terms;
 use gabion_pipeline::idle::Rest;
 use gabion_pipeline::wake::PollSchedule;
 use gabion_pump::{Connection, Counters, Pump};
@@ -94,7 +95,7 @@ pub(crate) struct Loop<'a, T: Counters, B> {
     hosts: peers::Hosts,
     /// When the pump next polls the table.
     schedule: PollSchedule,
-    /// Suspends frequent polling while requests are rare.
+    /// Suspends frequent polling while requests are rare, or their hits can wait.
     rest: Rest,
     /// When the next periodic check of health is due.
     review_due_at: Monotonic,
@@ -420,14 +421,14 @@ impl<'a, T: Counters, B: Binder> Loop<'a, T, B> {
         if !active && !self.schedule.is_due(now.mono) {
             return false;
         }
-        // The allowance is how much requests may use before they wake the loop, and a poll renews
-        // it. `idle` records requests, so that the loop can suspend polling while there are none.
-        let allowance = &self.shared.waker.allowance;
-        let peers = self.node.peer_count();
-        self.schedule.start_poll(allowance, peers, now.mono);
-        if let Some(idle) = self.shared.waker.idle() {
-            self.rest.start_poll(idle, now.mono);
-        }
+        let traffic = self.shared.waker.traffic();
+        let terms = Terms {
+            peers: self.node.peer_count(),
+            error_budget_ppm: self.node.least_error_budget_ppm(),
+        };
+        self.schedule
+            .start_poll(&traffic.allowance, terms, now.mono);
+        self.rest.start_poll(&traffic.idle, now.mono);
         // The pump gives a new incarnation to a member that its peers have retired.
         let was_retired = self.node.is_retired();
         let turn = self.pump.turn(&**self.table, &mut self.node, now);

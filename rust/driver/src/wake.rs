@@ -1,15 +1,14 @@
 //! Lets requests wake the driver, so that it need not poll the counter table often.
 //!
-//! A request wakes the driver if it ends a rest, or if the hits since the last poll have spent the
-//! [`Allowance`]. spec: pmp-8
+//! A request wakes the driver if it ends a rest, or if its key's hits need haste. spec: pmp-8
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::OnceLock;
 use std::task::Poll;
 
-use gabion_pipeline::idle::Idle;
-use gabion_pipeline::wake::{Allowance, HitWeight};
+use gabion_pipeline::Finding;
+use gabion_pipeline::idle::Traffic;
 use tokio::sync::Notify;
 
 use crate::clock::monotonic_now;
@@ -17,41 +16,39 @@ use crate::clock::monotonic_now;
 /// Wakes a driver when hits should not wait for its next poll.
 #[derive(Debug, Default)]
 pub struct HitWaker {
-    pub(crate) allowance: Allowance,
-    /// Signals that the allowance is spent.
-    spent: Notify,
-    /// Records whether the driver rests, for the requests of this process. In a *rest*, the driver
-    /// polls far less often, and relies on the next request to wake it.
-    idle: Idle,
-    /// Replaces `idle` in nginx, where other processes serve requests. It is in shared memory.
-    pub(crate) shared_idle: OnceLock<&'static Idle>,
+    /// The requests and hits of this process.
+    pub(crate) own: Traffic,
+    /// Replaces `own` in nginx, where other processes serve requests. It is in shared memory.
+    pub(crate) shared: OnceLock<&'static Traffic>,
     /// Keeps a signal that comes while the driver is awake, so that none is lost.
     roused: Notify,
 }
 
 impl HitWaker {
-    /// Reports a request after its decision, or the end of one. Only a call that wakes the driver
-    /// makes a system call. `weight` is the largest share of a key's remaining quota that the
-    /// request took.
-    #[inline]
-    pub fn report(&self, weight: HitWeight) {
-        if self.allowance.spend(weight) {
-            self.spent.notify_waiters();
-        }
-        if self.idle.note_request(monotonic_now) {
+    /// Reports a finding, given whether its request was `denied`. Only a call that wakes the driver
+    /// makes a system call.
+    #[inline(always)]
+    pub fn note(&self, finding: Finding<'_>, denied: bool) {
+        if self.own.allowance.note(finding, denied, monotonic_now) {
             self.rouse();
         }
     }
 
-    /// The record through which requests end a rest. `None` if requests are not reported, in which
-    /// case the driver must not rest. The allowance is *attached* once the host has promised to
-    /// call `report` for every request.
-    pub(crate) fn idle(&self) -> Option<&Idle> {
-        let shared = self.shared_idle.get().copied();
-        shared.or(self.allowance.is_attached().then_some(&self.idle))
+    /// Reports a request after its findings, or the end of one.
+    #[inline]
+    pub fn note_request(&self) {
+        if self.own.idle.note_request(monotonic_now) {
+            self.rouse();
+        }
     }
 
-    /// Ends the driver's rest, or its next sleep.
+    /// What the adapter reports. Unless its allowance is attached, the adapter reports nothing, and
+    /// the driver must keep polling.
+    pub(crate) fn traffic(&self) -> &Traffic {
+        self.shared.get().copied().unwrap_or(&self.own)
+    }
+
+    /// Ends the driver's sleep, or its next one.
     #[cold]
     pub(crate) fn rouse(&self) {
         self.roused.notify_one();
@@ -59,14 +56,6 @@ impl HitWaker {
 
     pub(crate) async fn roused(&self) {
         self.roused.notified().await;
-    }
-
-    /// Resolves once the allowance is spent.
-    pub(crate) async fn woken(&self) {
-        let spent = self.spent.notified(); // before the check, so that no report is missed
-        if !self.allowance.is_spent() {
-            spent.await;
-        }
     }
 }
 
@@ -83,29 +72,4 @@ pub(crate) async fn first_of<const N: usize>(
         Poll::Pending
     })
     .await;
-}
-
-#[cfg(test)]
-mod tests {
-    use futures_util::FutureExt as _;
-    use gabion_admit::Reading;
-    use gabion_pipeline::wake::PollSchedule;
-    use gabion_rule::Monotonic;
-
-    use super::*;
-
-    #[test]
-    fn a_waiting_driver_is_woken_by_the_request_that_spends_the_allowance() {
-        let waker = HitWaker::default();
-        let mut weight = HitWeight::default();
-        weight.include(100, &Reading::unused(900));
-        PollSchedule::default().start_poll(&waker.allowance, 1, Monotonic::ZERO);
-        let mut woken = std::pin::pin!(waker.woken());
-        let found = (1..100).find(|_| {
-            waker.report(weight);
-            woken.as_mut().now_or_never().is_some()
-        });
-        assert_eq!(found, Some(3));
-        assert!(waker.woken().now_or_never().is_some(), "a later wait");
-    }
 }

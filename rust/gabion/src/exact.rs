@@ -27,6 +27,7 @@ use arc_swap::ArcSwap;
 use gabion_admin::exact as report;
 use gabion_admit::exact::{Claim, Counter, Ending, Lapse, Ruling, Timeout};
 use gabion_driver::{ExactLink, monotonic_now};
+use gabion_pipeline::Company;
 use gabion_pipeline::exact::{Names, Waited, endings};
 use gabion_pipeline::lifecycle::Ended;
 use gabion_pump::{Command, InFlight};
@@ -79,6 +80,7 @@ pub struct Owners {
     link: OnceLock<ExactLink>,
     /// Whether any rule asks owners, or there are concurrency slots to share with peers.
     is_asking: AtomicBool,
+    is_alone: AtomicBool,
     /// The bounds of a wait for an owner, between which the wait follows the round-trip time.
     timeout: ArcSwap<Timeout>,
     /// The requests that are waiting for rulings.
@@ -128,8 +130,24 @@ impl Owners {
     }
 
     /// Whether requests must wait for owners. If not, the local table is the only one.
+    #[inline]
     pub fn is_asking(&self) -> bool {
         self.is_asking.load(Ordering::Acquire)
+    }
+
+    /// Notes that the member has no peers, and never will.
+    pub(crate) fn note_alone(&self) {
+        self.is_alone.store(true, Ordering::Relaxed);
+    }
+
+    /// Who has a say under an exact rule or a queue.
+    #[inline(always)]
+    pub(crate) fn company(&self) -> Company {
+        match (self.is_asking(), self.is_alone.load(Ordering::Relaxed)) {
+            (false, _) => Company::Nobody,
+            (true, true) => Company::Driver,
+            (true, false) => Company::Others,
+        }
     }
 
     /// Reports the response to a request whose grant is held under [`Hold::Report`], which means

@@ -11,14 +11,11 @@ pub(crate) mod saved;
 
 use std::sync::{Arc, OnceLock};
 
-use gabion_pipeline::lifecycle::Lifecycle;
 use gabion_rule::RuleTable;
 use gabion_table::RawMem;
 use gabion_table::in_flight::SlotTable;
 
-use crate::exact::Permit;
 pub use flight::Flight;
-use gabion_pipeline::Batch;
 #[cfg(feature = "exact")]
 pub use leases::LeaseId;
 
@@ -50,10 +47,12 @@ impl SlotMemory {
         memory.bytes_for(rules).unwrap_or(0) as u64
     }
 
-    /// `None` if no rule needs slots. Besides `concurrency`, the table also holds reservations, and
-    /// counts the running requests of exact rules that are charged after the response.
+    /// `None` if no rule needs slots. Besides `concurrency`, the table also holds reservations and
+    /// the marks of queues, and counts the running requests of exact rules that are charged after
+    /// the response.
     fn bytes_for(&self, rules: &RuleTable) -> Option<usize> {
-        let is_needed = rules.any_holds() || crate::exact::holds_grants(rules);
+        let is_needed =
+            rules.any_holds() || rules.any_queues() || crate::exact::holds_grants(rules);
         is_needed.then(|| BYTES_MIN.max(self.table_bytes / TABLE_FRACTION))
     }
 
@@ -79,33 +78,5 @@ pub struct Held(pub(crate) Flight);
 impl From<Flight> for Held {
     fn from(flight: Flight) -> Self {
         Held(flight)
-    }
-}
-
-impl Held {
-    /// Takes the slots and reservations of an admitted request. Its `Batch` has one check for each
-    /// rule that applied.
-    pub fn of(batch: &mut Batch) -> Self {
-        Held(Flight::of(Lifecycle::of_admitted(batch)))
-    }
-
-    /// Keeps the grants that last until the response. A `Permit` has a request's grants, and is
-    /// open while any of them has yet to be reported as used or unused.
-    pub fn keep(&mut self, permit: Permit) {
-        if permit.is_open() {
-            let claims = Vec::from_iter(permit.rulings().iter().map(|(claim, _)| *claim));
-            self.0.life.hold(&claims);
-            self.0.permit = Some(permit.into());
-        }
-    }
-
-    /// The grants that [`Held::keep`] has stored, if any.
-    pub fn permit(&mut self) -> Option<&mut Permit> {
-        self.0.permit.as_deref_mut()
-    }
-
-    /// Whether there is nothing to release.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_over()
     }
 }

@@ -143,7 +143,7 @@ pub struct Bounds {
     /// Members that are not reachable in both directions, or not yet caught up. spec: bnd-6
     pub unreachable: u64,
     /// Age of the oldest published row that a reachable peer has not acknowledged, plus allowances
-    /// for driver stalls, an idle turn, the interval between send rounds and forwarding,
+    /// for driver stalls, an idle turn or a doze, the interval between send rounds and forwarding,
     /// nanoseconds.
     pub unacknowledged_ns: u64,
     /// In the order of the limiters.
@@ -243,6 +243,8 @@ struct Reach {
     inward_ns: u64,
     /// As in [`Bounds::unacknowledged_ns`].
     unacknowledged_ns: u64,
+    /// The part of that for which hits may have waited in the table, while the driver dozed.
+    dozed_ns: u64,
 }
 
 impl Reach {
@@ -328,6 +330,7 @@ impl Estimate<'_> {
             own_lag_ns: 0,
             inward_ns: 0,
             unacknowledged_ns: 0,
+            dozed_ns: 0,
         };
         // If the node was last called more than a turn ago, its driver is stalled right now.
         let asleep_ns = self.stalls.absence_ns(self.cx.now.mono, now);
@@ -363,7 +366,9 @@ impl Estimate<'_> {
         if reach.reached > 0 {
             // With forwarding, peers that were not sent an update directly get it in later rounds.
             let hops = self.forwarding.hops(self.cx);
-            reach.unacknowledged_ns += rest_ns + self.floor_ns();
+            let lately = now.saturating_sub(self.cx.t.heartbeat_ns + reach.unacknowledged_ns);
+            reach.dozed_ns = self.cx.dozed_ns(lately);
+            reach.unacknowledged_ns += rest_ns + reach.dozed_ns + self.floor_ns();
             reach.unacknowledged_ns += reach.own_lag_ns / hops * (hops - 1);
         }
         reach
@@ -399,6 +404,10 @@ impl Estimate<'_> {
         let mut busy = 0u64;
         let mut least = u64::MAX;
         let mut staleness_ns = reach.inward_ns.max(self.deferred_ns(spec, reach, now));
+        // The flows do not show the hits that a dozing driver has yet to collect.
+        if reach.dozed_ns > 0 {
+            staleness_ns = staleness_ns.max(reach.unacknowledged_ns);
+        }
         for (origin, flow) in self.flows.of(limiter, now) {
             let Some(lag) = reach.lag_of(origin) else {
                 continue;
@@ -502,7 +511,8 @@ impl Estimate<'_> {
         if quiet_ns > heartbeat_ns.saturating_add(reach.unacknowledged_ns) {
             0
         } else if waits {
-            reach.unacknowledged_ns + heartbeat_ns.min(now.nanos_since(flow.first_hit_at))
+            let held_ns = heartbeat_ns - reach.dozed_ns;
+            reach.unacknowledged_ns + held_ns.min(now.nanos_since(flow.first_hit_at))
         } else {
             reach.unacknowledged_ns
         }

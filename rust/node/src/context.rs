@@ -10,6 +10,7 @@ use crate::due::Due;
 use crate::interval::Interval;
 use crate::key_limits::KeyLimits;
 use crate::limiters::Limiters;
+use crate::limits::DOZE_MAX_NS;
 use crate::limits::{FUTURE_EPOCHS_MAX, Tunables};
 use crate::outbox::Outbox;
 use crate::stats::NodeStats;
@@ -40,6 +41,8 @@ pub(crate) struct Context {
     /// The effects, notes and changed totals that the caller has yet to poll.
     pub(crate) outbox: Outbox,
     pub(crate) stats: NodeStats,
+    /// The end of the driver's latest *doze*: a sleep during which hits far from any limit wait.
+    pub(crate) dozed_until: Option<Monotonic>,
 }
 
 /// Whether an epoch of a limiter is too far ahead to be accepted at `now`. See
@@ -58,10 +61,24 @@ pub(crate) fn is_future(spec: &LimiterSpec, epoch: u64, t: &Tunables, now: Now) 
 }
 
 impl Context {
+    /// The longest doze.
+    pub(crate) fn doze_ns(&self) -> u64 {
+        DOZE_MAX_NS.min(self.t.heartbeat_ns / 5)
+    }
+
+    /// How long hits may have waited in the table, if the driver has dozed at `since` or later.
+    pub(crate) fn dozed_ns(&self, since: Monotonic) -> u64 {
+        match self.dozed_until {
+            Some(until) if until >= since => self.doze_ns(),
+            _ => 0,
+        }
+    }
+
     pub(crate) fn new(config: Config, now: Monotonic) -> Self {
         let limiters = Limiters::new(config.limiters);
         let t = config.tunables;
         Context {
+            dozed_until: None,
             me: Origin {
                 node: config.node.max(1),
                 incarnation: config.incarnation,

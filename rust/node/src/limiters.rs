@@ -26,6 +26,8 @@ pub(crate) struct Limiters {
     buckets: BTreeMap<RuleIdx, (u64, Interval)>,
     /// Among the configured limiters; one second if there are none.
     shortest_epoch_ns: u64,
+    /// Among the configured limiters.
+    least_error_budget_ppm: u32,
 }
 
 impl std::ops::Deref for Limiters {
@@ -47,7 +49,9 @@ impl Limiters {
             spec.live_epochs = spec.live_epochs.max(1);
             by_name.entry(spec.short).or_insert(index);
         }
+        let budgets = specs.iter().map(|spec| spec.error_budget_ppm);
         Limiters {
+            least_error_budget_ppm: budgets.min().unwrap_or(0),
             shortest_epoch_ns: specs.iter().map(|s| s.epoch_ns).min().unwrap_or(SECOND),
             configured: specs.len(),
             specs,
@@ -76,6 +80,10 @@ impl Limiters {
 
     pub(crate) fn shortest_epoch_ns(&self) -> u64 {
         self.shortest_epoch_ns
+    }
+
+    pub(crate) fn least_error_budget_ppm(&self) -> u32 {
+        self.least_error_budget_ppm
     }
 
     /// Declares a limiter a token bucket, whose intervals travel under `name` and are like

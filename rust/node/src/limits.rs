@@ -102,6 +102,8 @@ pub(crate) const FLOWS_MAX: usize = 1 << 14;
 /// The length of the time intervals over which hit rates are measured.
 pub(crate) const FLOW_INTERVAL_NS: u64 = 100 * MS;
 
+/// The longest that hits far from any limit wait for the driver to collect them. spec: pmp-18
+pub(crate) const DOZE_MAX_NS: u64 = 100 * MS;
 /// Non-urgent rows are flushed this long before the heartbeat expires, nanoseconds. The margin
 /// makes the heartbeat hold end to end, although each side's driver may sleep for 10 ms.
 pub(crate) const COLD_EARLY_NS: u64 = 30 * MS;

@@ -66,7 +66,9 @@ pub fn credential_start(name: &[u8], value: &[u8]) -> Option<usize> {
     if is_hashed(value) || is_address(value) {
         return None;
     }
-    if is_credential_name(name) || SCHEMES.iter().any(|scheme| contains(value, scheme)) {
+    // Every scheme ends in a space, which few values have.
+    let has_scheme = value.contains(&b' ') && SCHEMES.iter().any(|scheme| contains(value, scheme));
+    if has_scheme || !name.is_empty() && is_credential_name(name) {
         return Some(0);
     }
     let starts = [
@@ -87,6 +89,9 @@ pub fn credential_start(name: &[u8], value: &[u8]) -> Option<usize> {
 /// Whether a value is an IP address or a network. It is never a credential, even under a name such
 /// as `$limit_key`, which nginx's recipes use for it.
 fn is_address(value: &[u8]) -> bool {
+    if value.starts_with(b"/") {
+        return false;
+    }
     let text = str::from_utf8(value).unwrap_or_default();
     let address = match text.split_once('/') {
         Some((network, length)) if length.parse::<u8>().is_ok() => network,
@@ -110,14 +115,16 @@ fn has_login(value: &[u8]) -> bool {
 /// are too short for `looks_random`. A value that starts with a slash may be a path, so it counts
 /// only with padding or a plus sign.
 fn is_base64(value: &[u8]) -> bool {
+    if value.len() <= RANDOM_CHARS_MIN {
+        return false;
+    }
     let is_marked = value.ends_with(b"=") || value.contains(&b'+');
     let has_digit = !value.starts_with(b"/") && value.iter().any(u8::is_ascii_digit);
-    value.len() > RANDOM_CHARS_MIN
+    (is_marked || has_digit)
         && value
             .iter()
             .all(|byte| byte.is_ascii_alphanumeric() || b"+/=%".contains(byte))
         && value.iter().any(u8::is_ascii_uppercase)
-        && (is_marked || has_digit)
 }
 
 /// Whether a credential may be a password. A person chooses that, so it can be guessed, and even a
@@ -147,6 +154,9 @@ pub(crate) fn is_credential_name(name: &[u8]) -> bool {
 /// The start of the first value that is named like a credential, in a URL's query string or in a
 /// bare one.
 fn parameter_start(target: &[u8]) -> Option<usize> {
+    if !target.contains(&b'=') {
+        return None;
+    }
     let mut start = match target.iter().position(|byte| *byte == b'?') {
         Some(mark) => mark + 1,
         None => 0,
@@ -165,11 +175,14 @@ fn parameter_start(target: &[u8]) -> Option<usize> {
 
 /// Whether a character can be part of a word that [`looks_random`].
 pub(crate) fn is_in_word(c: char) -> bool {
-    c.is_ascii_alphanumeric() || "_-+".contains(c)
+    matches!(c, 'a'..='z' | 'A'..='Z' | '0'..='9' | '_' | '-' | '+')
 }
 
 /// The start of the first word that looks random.
 fn random_start(value: &[u8]) -> Option<usize> {
+    if value.len() < RANDOM_CHARS_MIN {
+        return None;
+    }
     let mut start = 0;
     for word in value.split(|byte| !is_in_word(char::from(*byte))) {
         if looks_random(word) {
@@ -192,9 +205,17 @@ fn cut_start(value: &[u8]) -> Option<usize> {
     is_suspect.then_some(kept.len() - word.len())
 }
 
-fn contains(text: &[u8], part: &str) -> bool {
-    let mut windows = text.windows(part.len());
-    windows.any(|window| window.eq_ignore_ascii_case(part.as_bytes()))
+/// Whether `text` has `part`, which is in lower case, in any letter case.
+fn contains(mut text: &[u8], part: &str) -> bool {
+    let part = part.as_bytes();
+    while let Some(start) = text.get(..part.len()) {
+        // Setting this bit lowers a letter, so the test rules out most places at once.
+        if start[0] | 0x20 == part[0] | 0x20 && start.eq_ignore_ascii_case(part) {
+            return true;
+        }
+        text = &text[1..];
+    }
+    false
 }
 
 /// Whether it has a word that nobody can guess. A hash of such a value can be shown, to tell

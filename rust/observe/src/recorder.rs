@@ -96,13 +96,6 @@ fn identity_at(table: &RuleTable, index: RuleIdx) -> Option<CounterIdentity> {
     }
 }
 
-/// Whether a finding needs [`Recorder::rule_options`].
-#[inline(always)]
-pub fn has_options(table: &RuleTable, check: &Check) -> bool {
-    let rule = table.rule(check.rule);
-    check.notifies || rule.is_some_and(|rule| !rule.metric_values.is_empty())
-}
-
 impl<P: Rules + Store, R: Request> Recorder<'_, P, R> {
     /// Records the client of a sampled request. The history lists the busiest networks from that,
     /// and the admin API warns before a ban would hit a proxy.
@@ -201,9 +194,9 @@ impl<P: Rules + Store, R: Request> Recorder<'_, P, R> {
         history.note_delay(occasion, delayed.is_enforced, delayed.delay_ms);
     }
 
-    /// Serves a rule's `notify` and `metric_values`. `is_withheld` says that the request was
-    /// denied, so that its hits were not charged.
-    #[cold]
+    /// Serves a check that [is observed](Check::is_observed). `is_withheld` says that the request
+    /// was denied, so that its hits were not charged.
+    #[inline(never)]
     pub fn rule_options(&self, finding: Finding<'_>, is_withheld: bool, now: ClusterTime) {
         let check = finding.check;
         if check.notifies
@@ -218,7 +211,7 @@ impl<P: Rules + Store, R: Request> Recorder<'_, P, R> {
             events.notify(decided, self.policy);
         }
         if let (Some(samples), Some(rule)) = (self.samples, self.table.rule(check.rule))
-            && !rule.metric_values.is_empty()
+            && check.counts_values
         {
             let outcome = crate::values::Outcome::of(finding, is_withheld);
             self.request.read_key(check, |key| {

@@ -68,6 +68,7 @@ pub struct Ban {
 
 impl Ban {
     /// The result for [`Store::ban`]; `None` if the rule has no `ban`.
+    #[inline]
     pub fn of(rules: &impl Rules, check: &Check) -> Option<Ban> {
         let table = rules.table();
         let rule = check.rule;
@@ -117,6 +118,7 @@ impl Check {
     /// Where its bans are kept, and its rule's options. `None` if it cannot be banned. Dry runs and
     /// rules that are not replicated have scopes of their own, so their bans block nothing
     /// elsewhere.
+    #[inline(always)]
     fn ban_in<'s>(&self, store: &'s impl Store) -> Option<(&'s DeniedKeys, Ban)> {
         let can_overflow = matches!(self.mode, Mode::Enforce | Mode::DryRun) && !self.is_passive();
         if self.ban == BanState::Off || !can_overflow {
@@ -170,6 +172,23 @@ impl Batch {
             }
         }
         (banned, denies)
+    }
+
+    /// The second and the third step, for a decision without rulings.
+    #[inline(always)]
+    pub(super) fn conclude_bans(
+        &mut self,
+        store: &impl Store,
+        banned: &mut Banned,
+        now: ClusterTime,
+    ) {
+        let mut outcomes = self.charges.iter().map(|charge| charge.verdict.outcome);
+        if outcomes.any(|outcome| outcome == Outcome::Denied) {
+            self.strike(store, &[], banned, now);
+        }
+        if !banned.0.is_empty() {
+            banned.apply(&mut self.charges, now);
+        }
     }
 
     /// Counts each check that is over its limit as a strike, and adds the bans that result to

@@ -6,7 +6,7 @@ use gabion_admit::exact::Ruling;
 use gabion_admit::{Outcome, Verdict};
 use gabion_rule::{ClusterTime, Counted, Holds, Mode};
 use gabion_table::limits::CHARGES_MAX;
-use gabion_table::{Charge, FailOpen, Table};
+use gabion_table::{Charge, FailOpen, Mem, Table};
 
 use super::bans::BanState;
 use super::exact::overrule;
@@ -24,6 +24,12 @@ impl Check {
         let most = u64::from(u32::MAX);
         let is_too_many = self.hits > most && self.meter.unit == 1 && self.full_limit <= most;
         is_too_many && self.mode == Mode::Enforce && !self.is_passive()
+    }
+
+    /// Whether the table's verdict on its charge is that of [`peek`], if the request is denied.
+    #[inline]
+    fn is_judged_by_table(&self) -> bool {
+        !self.is_impossible() && self.overdraft.is_none()
     }
 
     /// What the check asks of the table. A check that only reads, such as a slot or one that is
@@ -96,12 +102,13 @@ impl Batch {
     /// The first half of [`Batch::decide`]: charges the counters, and sets each verdict.
     #[inline(always)]
     pub fn charge(&mut self, store: &impl Store, now: ClusterTime) -> Charged {
-        let one_call = self.prepare(store, now);
-        let denied = match self.checks.first() {
+        let one_call = self.prepare(store, now) && self.rulings.is_empty();
+        let denied = match self.checks.first().map(|first| first.zone) {
             None => false,
-            Some(first) if one_call && self.rulings.is_empty() => {
-                in_zone(store, first.zone, &mut self.charges, now)
+            Some(zone) if one_call && self.checks.iter().all(|it| it.ban == BanState::Off) => {
+                in_zone(store, zone, &mut self.charges, now)
             }
+            Some(zone) if one_call => self.decide_with_bans(store, zone, now),
             Some(_) => self.decide_slowly(store, now),
         };
         if denied {
@@ -128,9 +135,30 @@ impl Batch {
         summary
     }
 
-    /// Decides a request that one table call cannot, as with a ban or a metered check, and consumes
-    /// the owners' rulings.
-    #[cold]
+    /// Decides a request that one table call can, unless a key is banned.
+    #[inline(never)]
+    fn decide_with_bans(&mut self, store: &impl Store, zone: u16, now: ClusterTime) -> bool {
+        let (mut banned, is_banned) = self.find_bans(store, now);
+        let denied = match store.counters(zone) {
+            Some(table) if is_banned => self.refuse(table, now),
+            _ => in_zone(store, zone, &mut self.charges, now),
+        };
+        self.conclude_bans(store, &mut banned, now);
+        denied
+    }
+
+    /// Finds the verdicts of a request that is denied whatever its counters show, and charges only
+    /// its overdrafts. Returns true.
+    pub(super) fn refuse(&mut self, table: &Table<impl Mem>, now: ClusterTime) -> bool {
+        if table.read_all(&mut self.charges, now).is_none() {
+            table.withdraw_all(&mut self.charges, now);
+        }
+        true
+    }
+
+    /// Decides a request that one table call cannot, as with a metered check, and consumes the
+    /// owners' rulings.
+    #[inline(never)]
     fn decide_slowly(&mut self, store: &impl Store, now: ClusterTime) -> bool {
         let rulings = std::mem::take(&mut self.rulings);
         let (mut banned, is_banned) = self.find_bans(store, now);
@@ -216,7 +244,7 @@ impl Batch {
             // The table alone can decide only plain checks of one zone.
             one_call &= check.zone == zone && !check.is_impossible();
             one_call &= matches!(check.standing, Standing::Counted | Standing::Unlimited(_));
-            one_call &= !check.is_metered(store) && check.ban == BanState::Off;
+            one_call &= !check.is_metered(store);
         }
         one_call
     }
@@ -225,7 +253,12 @@ impl Batch {
 /// Decides charges of one zone in one table call, and returns whether they were denied. They fail
 /// open if the zone has no table.
 #[inline(never)]
-fn in_zone(store: &impl Store, zone: u16, charges: &mut [Charge], now: ClusterTime) -> bool {
+pub(super) fn in_zone(
+    store: &impl Store,
+    zone: u16,
+    charges: &mut [Charge],
+    now: ClusterTime,
+) -> bool {
     let Some(table) = store.counters(zone) else {
         for charge in charges {
             charge.fail_open = Some(FailOpen::UnknownRule);
@@ -253,7 +286,6 @@ pub(super) fn counter_of(check: &Check) -> impl Ord + use<> {
 
 /// Runs `pass` with one check per counter: checks that share a counter have their hits summed, and
 /// all get the verdict of the sum. Only different descriptors can share a counter.
-#[cold]
 fn merged(checks: &[Check], charges: &mut [Charge], pass: &mut Pass<'_>) -> bool {
     if checks.iter().all(|check| check.descriptor == 0) {
         return pass(checks, charges);
@@ -314,6 +346,15 @@ pub(super) fn in_two_passes(
     refused: bool,
     now: ClusterTime,
 ) -> bool {
+    // One table call reads every counter before it charges any.
+    if let [first, rest @ ..] = checks
+        && !refused
+        && checks.len() <= CHARGES_MAX
+        && rest.iter().all(|check| check.zone == first.zone)
+        && checks.iter().all(Check::is_judged_by_table)
+    {
+        return in_zone(store, first.zone, charges, now);
+    }
     let mut denied = peek(store, checks, charges, now) || refused;
     let mut done = 0;
     let zones = checks.chunk_by(|a, b| a.zone == b.zone);

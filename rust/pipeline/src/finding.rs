@@ -262,13 +262,17 @@ impl<'b> Summary<'b> {
             }
             // An exempt key is charged as a dry run only so that it goes on being counted.
             Mode::DryRun if finding.check.standing == Standing::Exempt => {}
-            Mode::DryRun if finding.said() == Said::Allowed => {
-                self.dry_run = Some(finding.or_tighter(self.dry_run));
-            }
+            Mode::DryRun if finding.said() == Said::Allowed => self.add_dry_run(finding),
             Mode::DryRun => self.would_deny = self.would_deny.or(Some(finding)),
             // These count nothing, so they have no reading to report.
             Mode::Unlimited | Mode::Disabled => {}
         }
+    }
+
+    /// [`Summary::add`] for a dry run that has allowed the request.
+    #[inline(always)]
+    pub(super) fn add_dry_run(&mut self, finding: Finding<'b>) {
+        self.dry_run = Some(finding.or_tighter(self.dry_run));
     }
 
     /// The result of each check.

@@ -5,6 +5,7 @@
 //! spec: rule-38
 
 use gabion_rule::denied::Scope;
+use gabion_rule::program::FormerKey;
 use gabion_rule::{ClusterTime, Key, RuleIdx, RuleTable};
 use gabion_table::{Mem, Table};
 
@@ -25,25 +26,29 @@ pub struct Stored<'s, M: Mem> {
 }
 
 impl<M: Mem> Stored<'_, M> {
-    /// Whether a request stays under `former` instead of `key`. `now` is called only if the rule
-    /// can have something stored.
-    pub fn keeps(&self, former: Key, key: Key, now: impl FnOnce() -> ClusterTime) -> bool {
-        let Some(rule) = self.rules.rule(self.rule) else {
-            return false;
-        };
+    /// The request's former key, if it stays under that instead of `key`. `former` and `now` are
+    /// called only if the rule can have something stored.
+    pub fn kept_key(
+        &self,
+        key: Key,
+        former: FormerKey<'_>,
+        now: impl FnOnce() -> ClusterTime,
+    ) -> Option<Key> {
+        let rule = self.rules.rule(self.rule)?;
         let is_quota = rule.mode.counts() && rule.memory_ns() >= DAY_NS;
         let keys = self.table.denied_keys();
         let has_manual = keys.is_some_and(|keys| keys.has_any_manual());
         if !is_quota && !has_manual && rule.ban_seconds.is_none() {
-            return false;
+            return None;
         }
+        let former = former()?;
         let now = now();
         if let Some(keys) = keys {
             let now_ms = now.as_millis();
             let is_manual = |key| keys.may_be_manual(key) && keys.manual(key, now_ms).is_some();
             // An operator's command for the present key is the later one.
             if is_manual(key) {
-                return false;
+                return None;
             }
             let name = self.rules.counter_name(self.rule).unwrap_or_default();
             let scope = Scope::new(name, self.generation);
@@ -53,9 +58,9 @@ impl<M: Mem> Stored<'_, M> {
             };
             let has_ban = rule.ban_seconds.is_some() && (is_banned(true) || is_banned(false));
             if has_ban || is_manual(former) {
-                return true;
+                return Some(former);
             }
         }
-        is_quota && self.table.read(self.index, former, now).used > 0
+        (is_quota && self.table.read(self.index, former, now).used > 0).then_some(former)
     }
 }

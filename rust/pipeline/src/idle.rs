@@ -1,31 +1,35 @@
-//! Lets the driver sleep while its member has no requests.
+//! Lets the driver sleep while its member has no requests, or none that peers need soon.
 //!
 //! A *rest* is a sleep without the driver's usual polls of the table. The next request ends the
 //! rest by waking the driver, after its decision. In nginx that goes through a pipe which all
-//! workers inherit. Resting is cheaper than polling while requests are rarer than polls, and their
-//! hits are sent sooner. But a wake-up costs the request a system call.
+//! workers inherit. The hits of rare requests are thus sent at once. But a wake-up costs the
+//! request a system call.
 //!
-//! So the driver rests only while requests come less often than every 15 ms on average, and it can
-//! save up three wake-ups. It does not rest while a count that peers need urgently is unsent. A
-//! resting driver still polls 250 ms after the last request and then every second, or every 50 ms
-//! with exact rules or concurrency slots. It also polls when a datagram arrives or a timer is due.
+//! So the driver rests only while requests come less often than every 40 ms on average, and it can
+//! save up eight wake-ups. A resting driver still polls 250 ms after the last request and then
+//! every second, or every 50 ms with exact rules or concurrency slots. It also polls when a datagram
+//! arrives or a timer is due.
 //!
-//! A member reports a bound on over-admission, which grows when its driver stalls. A rest does not
-//! count as a stall, since no hits wait during it. Any time from the request that ends it to the
-//! driver's next poll does.
+//! Under more traffic the driver *dozes*: it sleeps for up to 100 ms, and only a key whose hits need
+//! [haste](Haste) wakes it. It neither rests nor dozes while a count that peers need urgently is
+//! unsent, and does not doze after a poll that has found such a key, or with concurrency slots.
+//!
+//! A member reports a bound on over-admission, which grows when its driver stalls. Neither a rest
+//! nor a doze counts as a stall. Any time from the request that ends one to the driver's next poll
+//! does.
 // defines: pmp-18
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst, fence};
 
 use gabion_rule::Monotonic;
 
-use crate::wake::{Allowance, POLL_MAX_NS, POLL_MIN_NS, Sleep};
+use crate::allowance::{Allowance, Haste};
+use crate::wake::{POLL_MIN_NS, Sleep};
 
-/// On average, requests wake a driver at most this often. It exceeds the interval between polls,
-/// so a driver whose polls all find requests does not rest.
-const WAKE_EVERY_NS: u64 = POLL_MAX_NS * 3 / 2;
-/// Random arrivals come in small clusters, so a driver saves up three wake-ups.
-const WAKE_CREDIT_NS: u64 = 3 * WAKE_EVERY_NS;
+/// On average, requests end a rest at most this often.
+const WAKE_EVERY_NS: u64 = 40_000_000;
+/// Random arrivals come in small clusters, so a driver saves up eight wake-ups.
+const WAKE_CREDIT_NS: u64 = 8 * WAKE_EVERY_NS;
 /// The driver polls once more this long after the last request, for periodic work that the request
 /// may have left, such as sending the denied keys. tokio wakes up to 64 ms before any timer, so a
 /// shorter time would add wake-ups between the requests of light traffic.
@@ -40,15 +44,17 @@ const QUIET: u64 = 1;
 /// There has been none, and the driver must be woken for the next.
 const RESTING: u64 = 2;
 
-impl Allowance {
-    /// Whether an adapter in this process reports all its requests to this `Allowance`, which
-    /// counts the hits that may wait for the next poll.
-    pub fn is_attached(&self) -> bool {
-        self.attached.load(SeqCst)
-    }
+/// What an adapter tells its driver. Zeroed memory is a valid value, so processes can share it.
+#[derive(Debug, Default)]
+#[repr(C)]
+pub struct Traffic {
+    /// Its requests.
+    pub idle: Idle,
+    /// Its hits.
+    pub allowance: Allowance,
 }
 
-/// What an adapter and its driver share. Zeroed memory is a valid value, so processes can share it.
+/// Whether there have been requests since the last poll.
 #[derive(Debug, Default)]
 #[repr(C)]
 pub struct Idle {
@@ -90,8 +96,12 @@ pub struct Rest {
     /// A token bucket of wake-ups, kept as the time at which it is full again. Each wake-up moves
     /// that time [`WAKE_EVERY_NS`] further.
     refilled_at: Monotonic,
-    /// The planned end of the current rest.
+    /// The planned end of the current rest or doze.
     until: Option<Monotonic>,
+    /// Whether the last sleep was a doze.
+    is_doze: bool,
+    /// When the last poll began.
+    polled_at: Monotonic,
 }
 
 /// The times that a rest is planned from.
@@ -101,6 +111,8 @@ pub struct Plan {
     pub now: Monotonic,
     /// How long the driver's own work lets it go without a poll.
     pub longest_ns: u64,
+    /// How long hits may wait for a poll if they need no haste.
+    pub doze_ns: u64,
     /// Its next timer.
     pub deadline: Option<Monotonic>,
 }
@@ -113,51 +125,72 @@ impl Rest {
             // A poll that follows a request takes one wake-up from the token bucket. The upper
             // bound limits the debt, so that rests resume soon after heavy traffic ends.
             self.refilled_at = self.refilled_at.clamp(now, now + WAKE_CREDIT_NS) + WAKE_EVERY_NS;
+            // A doze that has had requests earns no wake-ups, or steady traffic would spend them.
+            if self.is_doze {
+                self.refilled_at += now.nanos_since(self.polled_at);
+                self.refilled_at = self.refilled_at.min(now + WAKE_CREDIT_NS + WAKE_EVERY_NS);
+            }
         }
+        self.polled_at = now;
         // A request writes its row and then reads the state. Either that request sees the swap
         // above, and prevents or ends the next rest, or this poll sees its row.
         fence(SeqCst);
     }
 
-    /// Lengthens a sleep, unless requests are frequent or one has come since the last poll.
-    pub fn begin(&mut self, idle: &Idle, sleep: Sleep, plan: Plan) -> Sleep {
+    /// Lengthens a sleep to a rest or a doze, if the traffic allows either.
+    pub fn begin(&mut self, traffic: &Traffic, sleep: Sleep, plan: Plan) -> Sleep {
         let now = plan.now;
-        let mut poll_at = now.saturating_add(plan.longest_ns.min(REST_MAX_NS));
+        let mut rest_until = now.saturating_add(plan.longest_ns.min(REST_MAX_NS));
         let last_poll_at = self.request_at + LAST_POLL_AFTER_NS;
         if now < last_poll_at {
-            poll_at = poll_at.min(last_poll_at);
+            rest_until = rest_until.min(last_poll_at);
         }
+        let doze_until = (self.polled_at + plan.doze_ns).min(now.saturating_add(plan.longest_ns));
         // `refilled_at` is a token bucket of wake-ups, and this says that it is empty.
         let is_busy = self.refilled_at > now + WAKE_CREDIT_NS;
-        // A rest that ends no later than the ordinary sleep would save nothing.
-        if is_busy || poll_at <= sleep.poll_at {
-            return sleep;
-        }
-        // If a request has come since the poll began, the poll may have missed its hits.
-        if idle.state.compare_exchange(QUIET, RESTING, SeqCst, SeqCst) == Err(ACTIVE) {
-            return sleep;
-        }
-        // A timer ends the rest early, but even an overdue timer leaves the shortest sleep.
+        // A sleep that ends no later than the ordinary one would save nothing. If a request has come
+        // since the poll began, the poll may have missed its hits.
+        let state = &traffic.idle.state;
+        let rests = !is_busy
+            && rest_until > sleep.poll_at
+            && state.compare_exchange(QUIET, RESTING, SeqCst, SeqCst) != Err(ACTIVE);
+        let allowance = &traffic.allowance;
+        let is_calm = sleep.is_calm && allowance.is_attached() && allowance.haste() == Haste::None;
+        self.is_doze = !rests && is_calm && doze_until > sleep.poll_at;
+        let (poll_at, wakes_at) = match (rests, self.is_doze) {
+            (true, _) => (rest_until, Haste::None),
+            (_, true) => (doze_until, Haste::Due),
+            _ => return sleep,
+        };
+        // A timer ends the sleep early, but even an overdue timer leaves the shortest sleep.
         let timer_at = plan.deadline.unwrap_or(Monotonic::MAX);
         let until = poll_at.min(timer_at.max(now + POLL_MIN_NS));
         self.until = Some(until);
         Sleep {
             poll_at,
             until,
-            wakeable: true,
+            wakes_at,
+            ..sleep
         }
     }
 
-    /// Whether the current sleep is a rest.
+    /// Whether the current sleep is a rest or a doze.
     pub fn is_resting(&self) -> bool {
         self.until.is_some()
     }
 
-    /// Call it after any sleep. If that was a rest, returns how long ago it should have ended, by
-    /// its plan or by a request. That delay counts as a stall.
-    pub fn end(&mut self, idle: &Idle, now: Monotonic) -> Option<u64> {
-        let mut due_at = self.until.take()?;
-        if idle.state.load(SeqCst) == ACTIVE {
+    /// Whether the current sleep, or else the last, is a doze.
+    pub fn is_doze(&self) -> bool {
+        self.is_doze
+    }
+
+    /// Call it after any sleep. If that was a rest or a doze, returns how long ago it should have
+    /// ended, by its plan or by a request. That delay counts as a stall.
+    pub fn end(&mut self, traffic: &Traffic, now: Monotonic) -> Option<u64> {
+        let Traffic { idle, allowance } = traffic;
+        let woken_at = allowance.unwatch().unwrap_or(Monotonic::MAX);
+        let mut due_at = self.until.take()?.min(woken_at);
+        if !self.is_doze && idle.state.load(SeqCst) == ACTIVE {
             due_at = due_at.min(Monotonic::from_nanos(idle.woken_ns.load(SeqCst)));
         }
         Some(now.nanos_since(due_at))
@@ -167,6 +200,7 @@ impl Rest {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::allowance::tests::{hit, terms};
 
     const MS: u64 = 1_000_000;
 
@@ -175,63 +209,66 @@ mod tests {
     }
 
     /// Polls at `now_ms`, in a driver that polls every 10 ms. Returns the length of the next sleep.
-    fn poll(rest: &mut Rest, idle: &Idle, now_ms: u64) -> u64 {
-        rest.end(idle, at_ms(now_ms));
-        rest.start_poll(idle, at_ms(now_ms));
-        sleep_ms(rest, idle, now_ms)
+    fn poll(rest: &mut Rest, traffic: &Traffic, now_ms: u64) -> u64 {
+        rest.end(traffic, at_ms(now_ms));
+        rest.start_poll(&traffic.idle, at_ms(now_ms));
+        sleep_ms(rest, traffic, now_ms)
     }
 
-    fn sleep_ms(rest: &mut Rest, idle: &Idle, now_ms: u64) -> u64 {
+    fn sleep_ms(rest: &mut Rest, traffic: &Traffic, now_ms: u64) -> u64 {
         let now = at_ms(now_ms);
         let sleep = Sleep {
             poll_at: now + 10 * MS,
             until: now + 10 * MS,
-            wakeable: true,
+            wakes_at: Haste::Urgent,
+            is_calm: true,
         };
         let plan = Plan {
             now,
             longest_ns: u64::MAX,
+            doze_ns: 100 * MS,
             deadline: None,
         };
-        (rest.begin(idle, sleep, plan).until - now) / MS
+        (rest.begin(traffic, sleep, plan).until - now) / MS
     }
 
     #[test]
     fn only_the_first_request_of_a_rest_wakes_the_driver() {
-        let idle = Idle::default();
+        let traffic = Traffic::default();
         let mut rest = Rest::default();
-        assert_eq!(poll(&mut rest, &idle, 0), 250);
-        assert_eq!(poll(&mut rest, &idle, 250), 1_000);
-        assert!(idle.note_request(|| at_ms(330)));
-        assert!(!idle.note_request(|| at_ms(331)));
-        assert_eq!(rest.end(&idle, at_ms(335)), Some(5 * MS));
-        assert_eq!(poll(&mut rest, &idle, 335), 250);
+        assert_eq!(poll(&mut rest, &traffic, 0), 250);
+        assert_eq!(poll(&mut rest, &traffic, 250), 1_000);
+        assert!(traffic.idle.note_request(|| at_ms(330)));
+        assert!(!traffic.idle.note_request(|| at_ms(331)));
+        assert_eq!(rest.end(&traffic, at_ms(335)), Some(5 * MS));
+        assert_eq!(poll(&mut rest, &traffic, 335), 250);
     }
 
     #[test]
     fn a_request_during_a_poll_prevents_a_rest() {
-        let idle = Idle::default();
+        let traffic = Traffic::default();
         let mut rest = Rest::default();
-        rest.start_poll(&idle, at_ms(0));
-        assert!(!idle.note_request(|| at_ms(0)));
-        assert_eq!(sleep_ms(&mut rest, &idle, 0), 10);
-        assert_eq!(rest.end(&idle, at_ms(10)), None);
+        rest.start_poll(&traffic.idle, at_ms(0));
+        assert!(!traffic.idle.note_request(|| at_ms(0)));
+        assert_eq!(sleep_ms(&mut rest, &traffic, 0), 10);
+        assert_eq!(rest.end(&traffic, at_ms(10)), None);
     }
 
     #[test]
     fn rare_requests_each_wake_the_driver_and_frequent_ones_do_not() {
-        for (every_ms, woken) in [(50, 200..=200), (15, 667..=667), (12, 0..=667), (1, 0..=4)] {
-            let idle = Idle::default();
+        for (every_ms, woken) in [(200, 50..=50), (40, 250..=250), (20, 0..=20), (1, 0..=9)] {
+            let traffic = Traffic::default();
+            traffic.allowance.attach();
             let mut rest = Rest::default();
-            let mut due_ms = poll(&mut rest, &idle, 0);
+            let mut due_ms = poll(&mut rest, &traffic, 0);
             let mut wakes = 0;
             for now_ms in 1_000..11_000 {
                 if now_ms >= due_ms {
-                    due_ms = now_ms + poll(&mut rest, &idle, now_ms);
+                    due_ms = now_ms + poll(&mut rest, &traffic, now_ms);
                 }
-                if (now_ms - 1_000) % every_ms == 0 && idle.note_request(|| at_ms(now_ms)) {
+                if (now_ms - 1_000) % every_ms == 0 && traffic.idle.note_request(|| at_ms(now_ms)) {
                     wakes += 1;
-                    due_ms = now_ms + poll(&mut rest, &idle, now_ms);
+                    due_ms = now_ms + poll(&mut rest, &traffic, now_ms);
                 }
             }
             assert!(woken.contains(&wakes), "{wakes} at {every_ms} ms");
@@ -239,12 +276,28 @@ mod tests {
     }
 
     #[test]
-    fn only_the_time_beyond_a_rest_is_a_stall() {
-        let idle = Idle::default();
+    fn a_busy_driver_dozes_until_a_key_needs_haste() {
+        let traffic = Traffic::default();
+        traffic.allowance.attach();
+        traffic.allowance.renew(terms(2));
         let mut rest = Rest::default();
-        poll(&mut rest, &idle, 0);
-        assert_eq!(rest.end(&idle, at_ms(50)), Some(0));
-        poll(&mut rest, &idle, 250);
-        assert_eq!(rest.end(&idle, at_ms(1_400)), Some(150 * MS));
+        rest.start_poll(&traffic.idle, at_ms(0));
+        traffic.idle.note_request(|| at_ms(0));
+        assert_eq!(sleep_ms(&mut rest, &traffic, 0), 100);
+        traffic.allowance.watch(Haste::Due);
+        assert!(!hit(&traffic.allowance, 1, 99, 100));
+        assert!(hit(&traffic.allowance, 2, 50, 100));
+        assert_eq!(rest.end(&traffic, Monotonic::from_nanos(10)), Some(3));
+        assert_eq!(sleep_ms(&mut rest, &traffic, 1), 10);
+    }
+
+    #[test]
+    fn only_the_time_beyond_a_rest_is_a_stall() {
+        let traffic = Traffic::default();
+        let mut rest = Rest::default();
+        poll(&mut rest, &traffic, 0);
+        assert_eq!(rest.end(&traffic, at_ms(50)), Some(0));
+        poll(&mut rest, &traffic, 250);
+        assert_eq!(rest.end(&traffic, at_ms(1_400)), Some(150 * MS));
     }
 }

@@ -13,10 +13,10 @@
 #![forbid(unsafe_code)]
 
 use gabion_admit::exact::Ruling;
-use gabion_rule::program::{KeyStates, KnownFlags};
+use gabion_rule::program::{FormerKey, KeyStates, KnownFlags, Workspace};
 use gabion_rule::{
-    Applies, Aside, Counted, FlagIdx, Holds, Key, KeyHasher, Meter, Mode, RuleError, RuleIdx,
-    RuleTable, Share,
+    Applies, Counted, FlagIdx, Holds, Key, KeyHasher, Meter, Mode, RuleError, RuleIdx, RuleTable,
+    Share,
 };
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::{Slot, Slots};
@@ -24,6 +24,7 @@ use gabion_table::{Charge, Mem, Overdraft, Table};
 use smallvec::SmallVec;
 
 pub mod activity;
+pub mod allowance;
 pub mod bans;
 pub mod caller;
 mod charge;
@@ -32,11 +33,13 @@ mod descriptor;
 pub mod exact;
 mod finding;
 pub mod former_keys;
+mod free_slots;
 pub mod idle;
 pub mod leases;
 pub mod lifecycle;
 mod manual;
 mod metered;
+mod options;
 mod own_limit;
 pub mod prices;
 mod reference;
@@ -52,6 +55,7 @@ use bans::{Ban, BanState};
 use clients::Client;
 pub use descriptor::{Descriptor, Entry};
 pub use finding::{Finding, Summary};
+pub use options::{Company, Means};
 use own_limit::Standing;
 pub use own_limit::standing_of;
 use prices::PricedBy;
@@ -86,9 +90,9 @@ pub trait Rules {
     fn generation(&self, rule: RuleIdx) -> u32;
     /// What an operator set a flag to; `None` for its default.
     fn flag(&self, flag: FlagIdx) -> Option<Share>;
-    /// Whether a request stays under its former key. See [`former_keys`].
-    fn keeps_former_key(&self, _rule: RuleIdx, _former: Key, _key: Key) -> bool {
-        false
+    /// The request's former key, if it stays under that instead of `key`. See [`former_keys`].
+    fn kept_key(&self, _rule: RuleIdx, _key: Key, _former: FormerKey<'_>) -> Option<Key> {
+        None
     }
     /// Where a rule's counters are.
     #[inline]
@@ -175,6 +179,8 @@ pub struct Check {
     pub is_trial: bool,
     /// Set if its rule has `notify`, which raises an event when a key reaches a share of its limit.
     pub notifies: bool,
+    /// Set if its rule has `metric_values`, which counts verdicts by the values of the key.
+    pub counts_values: bool,
     /// Set by an adapter that decides it from local counts and without a queue, whatever its rule.
     pub stays_local: bool,
     /// Set by an adapter whose caller may only want to know what remains, so that a denial starts
@@ -226,6 +232,7 @@ impl Check {
             ban: BanState::Off,
             is_trial: false,
             notifies: false,
+            counts_values: false,
             stays_local: false,
             only_reads: false,
             awaits_only_attempts: false,
@@ -274,6 +281,12 @@ impl Check {
         self.meter.holds != Holds::Nothing && !self.is_passive()
     }
 
+    /// Whether each of its findings goes to the recorder, for `notify` or `metric_values`.
+    #[inline(always)]
+    pub fn is_observed(&self) -> bool {
+        self.notifies || self.counts_values
+    }
+
     /// Whether it reserves its hits.
     #[inline]
     pub fn reserves(&self) -> bool {
@@ -315,9 +328,7 @@ pub struct Batch {
     /// This field and the next two are working memory of a selection, kept here so that a reused
     /// batch need not set it up again. This one has the flags that have been read.
     flags: KnownFlags,
-    /// The rules that the selected ones override: by naming them in `replaces`, or by `last`, which
-    /// skips all later rules.
-    aside: Aside,
+    memory: Workspace,
     /// The cached first part of each rule's key hash.
     key_states: KeyStates,
 }

@@ -42,6 +42,7 @@ pub use claims::{Ended, reports};
 pub use delay::{First, delay_first};
 pub use host::{Catalog, Host, Present};
 pub use late::{Charging, divert};
+pub(crate) use queue::queue_key;
 pub use queue::{Outcome as QueueOutcome, QueueTotals, Queued};
 pub use rehearsal::rehearse;
 pub use single::Single;
@@ -253,7 +254,9 @@ impl Lifecycle {
 
     /// Takes over what the batch's decision has left, and ends the claims that it settles.
     pub fn conclude(&mut self, batch: &mut Batch, host: &impl Host, decided: Decided) {
-        self.slots.extend(batch.slots.drain(..));
+        if !batch.slots.is_empty() {
+            self.slots.extend(batch.slots.drain(..));
+        }
         let summary = decided.summary(batch);
         // After a wait in a queue, a check can have a claim although its rule is not exact, if a
         // reload of nginx has replaced its counters.
@@ -290,15 +293,14 @@ impl Lifecycle {
         }
     }
 
-    /// The slots and reservations of a batch that was admitted without a life cycle.
-    pub fn of_admitted(batch: &mut Batch) -> Self {
-        let holding = batch.checks.iter().filter(|check| check.is_held());
-        Lifecycle {
-            pending: holding
-                .map(|check| Pending::of(check, check.meter.name))
-                .collect(),
-            slots: batch.slots.drain(..).collect(),
-            ..Lifecycle::default()
+    /// Takes over the slots with which [`Batch::run`] has admitted a request.
+    pub fn hold_slots(&mut self, batch: &mut Batch, end: End) {
+        self.end = end;
+        while let Some(slot) = batch.slots.pop() {
+            self.slots.push(slot);
+        }
+        for check in batch.checks.iter().filter(|check| check.holds()) {
+            self.pending.push(Pending::of(check, check.meter.name));
         }
     }
 

@@ -17,10 +17,7 @@ use gabion_table::{Charge, FailOpen, Mem, Overdraft, Table};
 use smallvec::SmallVec;
 
 use super::charge::{in_two_passes, peek};
-use super::finding::count_outcome;
-use super::manual::has_manual;
-use super::stats::{Counter, is_near};
-use super::{Batch, Check, Store};
+use super::{Check, Store};
 
 /// The wait when requests in flight fill a limit, since nothing tells when one ends.
 pub(super) const HELD_WAIT_NS: u64 = SECOND_NS;
@@ -143,54 +140,6 @@ impl Check {
             is_enforced: self.mode == Mode::Enforce,
             is_shared: store.is_shared(self),
         }
-    }
-}
-
-impl Batch {
-    /// A short path for checks of concurrency rules that need not ask a key's owner. If every key
-    /// has room, counting the slots of peers, it takes all slots and calls `add` with each check's
-    /// statistics. Otherwise it takes none and returns false, and the caller makes a full decision.
-    /// It does the same if a key may have a manual ban or exemption.
-    #[inline]
-    pub fn take_if_free(&mut self, store: &impl Store, add: impl Fn(&Check, Counter, u64)) -> bool {
-        let Some(table) = store.slots() else {
-            return false;
-        };
-        let checks = &*self.checks;
-        // All tables of a member share its denied keys.
-        let counters = checks.first().and_then(|first| store.counters(first.zone));
-        if counters.is_some_and(|counters| has_manual(counters, checks)) {
-            return false;
-        }
-        let mut near = SmallVec::<[bool; 16]>::new();
-        let mut is_free = true;
-        for check in checks {
-            let Ok((slot, in_use)) = table.take(&check.want(store, check.full_limit)) else {
-                is_free = false;
-                break;
-            };
-            // The slot table has tested only this member's slots, so those of peers are tested
-            // below.
-            let others = in_use.own + in_use.remote;
-            self.slots.push(slot);
-            near.push(is_near(others + 1, narrow(check.full_limit)));
-            if others >= check.full_limit {
-                is_free = false;
-                break;
-            }
-        }
-        if is_free {
-            for (check, near) in checks.iter().zip(&near) {
-                count_outcome(Counter::Allowed, *near, &|counter, n| {
-                    add(check, counter, n)
-                });
-            }
-        } else {
-            for slot in self.slots.drain(..) {
-                table.release(slot);
-            }
-        }
-        is_free
     }
 }
 
@@ -339,7 +288,12 @@ impl<'s, M: Mem> Offsets<'s, M> {
         let needed = self.needed();
         let room = i128::from(self.limit) - self.rest - i128::from(needed % self.unit);
         let room = room - i128::from(self.held(sight));
-        let limit = room.div_euclid(self.unit.into()) + i128::from(self.refunded);
+        // Most units are single hits, and a division of 128 bits is slow.
+        let units = match self.unit {
+            1 => room,
+            unit => room.div_euclid(unit.into()),
+        };
+        let limit = units + i128::from(self.refunded);
         let mut check = *self.check;
         check.key = self.row();
         check.hits /= self.unit;
@@ -495,12 +449,17 @@ pub(super) fn run<S: Store>(
     action: Action<'_>,
     now: ClusterTime,
 ) -> bool {
-    let offsets_of = |is_refund: bool| {
-        let all = checks.iter().enumerate();
-        all.filter(move |(_, check)| check.refund == is_refund)
-            .filter_map(|(position, check)| Offsets::of(store, position, check, now))
+    let add_offsets = |all: &mut SmallVec<_>, is_refund: bool| {
+        for (position, check) in checks.iter().enumerate() {
+            if check.refund == is_refund
+                && let Some(offsets) = Offsets::of(store, position, check, now)
+            {
+                all.push(offsets);
+            }
+        }
     };
-    let mut all: SmallVec<[Offsets<'_, S::Mem>; 8]> = offsets_of(true).collect();
+    let mut all = SmallVec::<[Offsets<'_, S::Mem>; 8]>::new();
+    add_offsets(&mut all, true);
     let (sight, is_real) = match action {
         Action::Preview(sight) => (sight, false),
         Action::Decide { .. } => (Sight::Own, true),
@@ -513,7 +472,7 @@ pub(super) fn run<S: Store>(
         }
     }
     // Only now, since a rule's first refund gives its other checks an offset.
-    all.extend(offsets_of(false));
+    add_offsets(&mut all, false);
     for offsets in &mut all {
         if is_real {
             offsets.open_row(now);

@@ -1,16 +1,19 @@
 //! The request path: the one function with which every adapter decides a request.
 //!
 //! Most requests meet only enforced rules that count hits, and are admitted. That takes little
-//! enough code that a proxy pays few cache misses, which is why so much here is inlined or cold.
-//! Any other request is *rare*, and leaves early with a batch that its adapter continues, so no key
-//! is hashed twice. Only the rules that apply to a request can make it leave.
+//! enough code that a proxy pays few cache misses, which is why so much here is inlined or cold. A
+//! rule with options adds only their own steps, which `options` has. A request that needs a life
+//! cycle is *rare*, and leaves early with a batch that its adapter continues, so no key is hashed
+//! twice. Only the rules that apply to a request can make it leave.
 
 use std::cmp::Reverse;
 use std::hint::cold_path;
 
 use gabion_admit::headers::Shown;
+use gabion_admit::{Outcome, Reading};
 use gabion_rule::address_keys::AddressForm;
 use gabion_rule::billed::may_be_billed;
+use gabion_rule::program::Demand;
 use gabion_rule::{Applies, ClusterTime, Counted, Dropped, Mode, RuleIdx, RuleTable};
 use gabion_table::limits::CHARGES_MAX;
 use gabion_table::{Charge, Mem, Table};
@@ -25,7 +28,8 @@ use crate::{Batch, Check, Cost, Finding, Location, Rules, Selector, Store, Summa
 pub enum Progress<T> {
     /// Every rule has admitted the request, and it is counted.
     Admitted(T),
-    /// The table has denied the request, or could not count it. [`Batch::report`] is next.
+    /// The request is decided, but a rule has denied it, would have, or could not count it.
+    /// [`Batch::report`] is next.
     Charged(Charged),
     /// The rules are selected, but nothing is charged yet. The request needs a full decision, and
     /// perhaps its [life cycle](super::lifecycle), which handles waits and charges after the
@@ -55,7 +59,7 @@ impl Sole {
         limit: Option<u32>,
     ) -> Option<Sole> {
         // Under a rule that may be billed, selection also records the key's customer.
-        let is_sole = !table.is_rare(rule) && !may_be_billed(table, rule);
+        let is_sole = table.demand(rule) == Demand::Count && !may_be_billed(table, rule);
         is_sole.then_some(Sole {
             rule,
             location,
@@ -66,10 +70,12 @@ impl Sole {
 }
 
 impl Batch {
-    /// Selects a request's rules as [`Batch::select`] does, and decides them if they only count.
+    /// Selects a request's rules as [`Batch::select`] does, and decides them unless the request is
+    /// rare.
     ///
     /// `now` gives the time in a zone. It is called only if the counters are read. If the
-    /// request is admitted, `count` gets each finding and that time.
+    /// request is admitted, `count` gets each finding and that time. With
+    /// [`Means::takes_slots`](crate::Means::takes_slots), a request that is not denied can leave [`Batch::slots`].
     #[inline(always)]
     pub fn run<R: Rules, F: FnMut(usize, RuleIdx, Dropped)>(
         &mut self,
@@ -80,16 +86,16 @@ impl Batch {
         now: impl FnOnce(u16) -> ClusterTime,
         count: impl FnMut(Finding<'_>, ClusterTime),
     ) -> Progress<Summary<'_>> {
-        let is_rare = self.select(
+        let (demand, means) = self.select(
             rules,
             skipped,
             #[inline(always)]
             |selector| {
                 select(selector);
-                selector.is_rare()
+                (selector.demand(), selector.means)
             },
         );
-        if is_rare {
+        if demand == Demand::LifeCycle {
             cold_path();
             return Progress::Selected;
         }
@@ -122,7 +128,16 @@ impl Batch {
         if has_exceptions(table) && is_exception(store, table, checks, now) {
             return Progress::Selected;
         }
-        admit(table, checks, &mut self.charges, now, count)
+        let has_options = demand != Demand::Count;
+        let denied = if has_options {
+            let Some(denied) = self.decide_options(rules.table(), store, table, means, now) else {
+                return Progress::Selected;
+            };
+            denied
+        } else {
+            table.denies(&mut self.charges, now)
+        };
+        conclude(&self.checks, &mut self.charges, denied, now, count)
     }
 
     /// The check of a sole rule for a value. `generation` is the rule's reset generation, which is
@@ -179,7 +194,8 @@ impl Batch {
             return Progress::Selected;
         }
         let mut charges = [charge];
-        match admit(table, &[check], &mut charges, now, count) {
+        let denied = table.denies(&mut charges, now);
+        match conclude(&[check], &mut charges, denied, now, count) {
             Progress::Admitted(_) => Progress::Admitted(shown_of(&charges[0])),
             Progress::Charged(charged) => {
                 self.hold(check);
@@ -202,25 +218,32 @@ impl Batch {
     }
 }
 
-/// Charges all checks in one table call, and counts them if that admits the request.
+/// Counts the findings of a decision, if each rule has admitted the request and counted it.
 #[inline(always)]
-fn admit<'b>(
-    table: &Table<impl Mem>,
+fn conclude<'b>(
     checks: &'b [Check],
     charges: &'b mut [Charge],
+    denied: bool,
     now: ClusterTime,
     mut count: impl FnMut(Finding<'_>, ClusterTime),
 ) -> Progress<Summary<'b>> {
-    let denied = table.denies(charges, now);
-    if denied || charges.iter().any(|charge| charge.fail_open.is_some()) {
+    let is_notable =
+        |charge: &Charge| charge.fail_open.is_some() || charge.verdict.outcome == Outcome::Denied;
+    if denied || charges.iter().any(is_notable) {
         cold_path();
-        waits::extend_hopeless(checks, charges);
+        if denied {
+            waits::extend_hopeless(checks, charges);
+        }
         return Progress::Charged(Charged::in_one_call(denied, now));
     }
     let mut summary = Summary::new(false, checks, charges);
     let mut least_room = (u64::MAX, Reverse(0));
     for finding in summary.findings() {
         count(finding, now);
+        if finding.check.mode == Mode::DryRun {
+            summary.add_dry_run(finding);
+            continue;
+        }
         // The response describes the rule with the least remaining, and then the latest reset. For
         // an admitted request, `Finding::tighter` comes down to this order.
         let reading = &finding.charge.verdict.reading;
@@ -233,7 +256,7 @@ fn admit<'b>(
     Progress::Admitted(summary)
 }
 
-/// The charge of a check whose rule only counts. `None` if the check still needs the slow path: it
+/// The charge of a check that counts its hits. `None` if the check still needs the slow path: it
 /// is a refund, is in another zone, or has hits beyond 32 bits.
 #[inline(always)]
 fn plain_charge(check: &Check, zone: u16, table: &Table<impl Mem>) -> Option<Charge> {
@@ -246,7 +269,7 @@ fn plain_charge(check: &Check, zone: u16, table: &Table<impl Mem>) -> Option<Cha
         // The gossip thread judges by a key's own limit how urgent its hits are.
         keys.note_limit(check.key, limit);
     }
-    let mut charge = Charge::new(index, check.key, hits, Mode::Enforce, 0);
+    let mut charge = Charge::new(index, check.key, hits, check.mode, 0);
     charge.limit = check.limit;
     Some(charge)
 }
@@ -264,7 +287,6 @@ fn has_exceptions(table: &Table<impl Mem>) -> bool {
 /// Whether a rule has refunds, or an operator has banned or exempted a key or the client. The rules
 /// do not show these, since they arise at run time, so selection cannot mark such a request as
 /// rare.
-#[cold]
 #[inline(never)]
 fn is_exception<S: Store>(
     store: &S,
@@ -296,6 +318,12 @@ fn shown_of(admitted: &Charge) -> Shown {
     }
 }
 
+/// Counts an admission that has left its key at `reading`.
+#[inline(always)]
+pub fn count_allowed(reading: &Reading, add: impl Fn(Counter, u64)) {
+    count_outcome(Counter::Allowed, is_near(reading.used, reading.limit), &add);
+}
+
 impl Finding<'_> {
     /// [`Finding::shown`] for a finding that [`Batch::run`] has admitted.
     #[inline(always)]
@@ -306,8 +334,7 @@ impl Finding<'_> {
     /// [`Finding::count`] for a finding that [`Batch::run`] has admitted.
     #[inline(always)]
     pub fn count_admitted(self, add: impl Fn(Counter, u64)) {
-        let reading = &self.charge.verdict.reading;
-        count_outcome(Counter::Allowed, is_near(reading.used, reading.limit), &add);
+        count_allowed(&self.charge.verdict.reading, &add);
         add(Counter::Hits, self.charge.hits.into());
     }
 }

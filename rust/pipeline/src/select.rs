@@ -15,16 +15,18 @@ use gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES;
 use gabion_rule::lists::is_awaited_by;
 use gabion_rule::own_limits::{self, OwnLimit, is_deferred};
 use gabion_rule::price;
-use gabion_rule::program::{Environment, KeyStates, KnownFlags, Program};
+use gabion_rule::program::{
+    Demand, Environment, FormerKey, KeyStates, KnownFlags, Program, Workspace,
+};
 use gabion_rule::{
-    Applies, Aside, Counted, Dropped, Entries, FlagIdx, Key, KeyHasher, Matching, Meter, Mode,
-    Rule, RuleIdx, RuleTable, Scan, Share, Values,
+    Applies, Counted, Dropped, Entries, FlagIdx, Key, KeyHasher, Matching, Meter, Mode, Rule,
+    RuleIdx, RuleTable, Scan, Share, Values,
 };
 use gabion_table::Overdraft;
 use smallvec::SmallVec;
 
 use super::bans::BanState;
-use super::{Batch, Check, Descriptor, INLINE_CHECKS, Rules};
+use super::{Batch, Check, Descriptor, INLINE_CHECKS, Means, Rules};
 
 /// What one descriptor of a request costs.
 #[derive(Clone, Copy, Debug)]
@@ -64,12 +66,13 @@ pub struct Matched {
 pub struct Selector<'s, R, F> {
     /// The cost of the checks that are added next.
     pub cost: Cost,
-    /// Whether to evaluate every rule, for explanations. In a domain with many rules, a decision
-    /// uses an index to skip those that require another value of some attribute.
+    /// Which rules of a domain are evaluated. An index can leave out those that require another
+    /// value of some attribute.
     pub scan: Scan,
+    /// What [`Batch::run`] may do without a life cycle.
+    pub means: Means,
     scene: Scene<'s, R>,
-    /// The rules that the selected ones override, by `replaces` or `last`.
-    aside: &'s mut Aside,
+    memory: &'s mut Workspace,
     selected: Selected<'s>,
     /// Gets each rule that drops out.
     skipped: F,
@@ -99,8 +102,8 @@ impl<R: Rules> Environment for Scene<'_, R> {
         self.flags.get(flag, || self.rules.flag(flag))
     }
 
-    fn keeps_former_key(&self, rule: RuleIdx, former: Key, key: Key) -> bool {
-        self.rules.keeps_former_key(rule, former, key)
+    fn kept_key(&self, rule: RuleIdx, key: Key, former: FormerKey<'_>) -> Option<Key> {
+        self.rules.kept_key(rule, key, former)
     }
 
     #[inline(always)]
@@ -114,8 +117,8 @@ impl<R: Rules> Environment for Scene<'_, R> {
 /// The checks so far.
 struct Selected<'s> {
     checks: &'s mut SmallVec<[Check; INLINE_CHECKS]>,
-    /// Whether the request needs more than a charge of its counters.
-    is_rare: bool,
+    /// The most that any of their rules needs.
+    demand: Demand,
 }
 
 impl Batch {
@@ -135,7 +138,7 @@ impl Batch {
         let any_aside = rules.table().any_aside();
         if any_aside {
             cold_path();
-            self.aside.clear();
+            self.memory.aside.clear();
         }
         let mut selector = Selector {
             cost: Cost::ONE,
@@ -145,10 +148,11 @@ impl Batch {
                 flags: &mut self.flags,
                 key_states: &mut self.key_states,
             },
-            aside: &mut self.aside,
+            means: Means::default(),
+            memory: &mut self.memory,
             selected: Selected {
                 checks: &mut self.checks,
-                is_rare: false,
+                demand: Demand::Count,
             },
             skipped,
         };
@@ -280,55 +284,27 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         except: &[RuleIdx],
     ) -> bool {
         let rules = self.scene.rules;
-        // A program is *flat* if it needs no index, and no rule has `replaces` or `last`.
-        if !except.is_empty() || !rules.table().is_flat(program, self.scan) {
-            cold_path();
-            return self.candidates(program, values, except);
-        }
+        // The caller counts the rules in `except` itself, so they must not be tallied too.
+        let scan = match self.scan {
+            Scan::Tallied if !except.is_empty() => Scan::Indexed,
+            scan => scan,
+        };
         let mut any = false;
-        rules.table().evaluate_each(
+        rules.table().evaluate_all(
             program,
+            scan,
             values,
             &mut self.scene,
+            self.memory,
             #[inline(always)]
             |rule, result| {
                 any |= concerns_request(result);
                 match result {
+                    _ if !except.is_empty() && except.contains(&rule) => {}
                     Ok(applies) => self.selected.push(rules, applies, self.cost, values),
                     Err(why) => (self.skipped)(self.cost.descriptor, rule, why),
                 }
             },
-        );
-        any
-    }
-
-    /// [`Selector::program`] for the uncommon cases, where the index, precedence or `except` leaves
-    /// some rules out.
-    #[inline(never)]
-    fn candidates(
-        &mut self,
-        program: &Program,
-        values: &(impl Values + ?Sized),
-        except: &[RuleIdx],
-    ) -> bool {
-        let rules = self.scene.rules;
-        let mut any = false;
-        let visit = |rule, result| {
-            any |= concerns_request(result);
-            match result {
-                _ if except.contains(&rule) => {}
-                Ok(applies) => self.selected.push(rules, applies, self.cost, values),
-                Err(why) => (self.skipped)(self.cost.descriptor, rule, why),
-            }
-        };
-        let table = rules.table();
-        table.evaluate_all(
-            program,
-            self.scan,
-            values,
-            &mut self.scene,
-            self.aside,
-            visit,
         );
         any
     }
@@ -356,7 +332,7 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         match result {
             Ok(applies) => {
                 if table.any_aside() && table.lifts_others(rule, values) {
-                    self.aside.note(table, rule);
+                    self.memory.aside.note(table, rule);
                 }
                 self.selected.push(rules, applies, self.cost, values);
             }
@@ -365,7 +341,7 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
                 // loaded. The rules that it would replace are skipped too, so that they do not
                 // limit in its place. spec: lkp-6
                 if why == Dropped::Unreadable && is_awaited_by(table, rule) {
-                    self.aside.note_awaited(table, rule);
+                    self.memory.aside.note_awaited(table, rule);
                 }
                 (self.skipped)(self.cost.descriptor, rule, why);
             }
@@ -379,7 +355,7 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
         let rules = self.scene.rules;
         match result {
             Ok(applies) => {
-                self.aside.note(rules.table(), rule);
+                self.memory.aside.note(rules.table(), rule);
                 self.add_check(Check::recalled(rules, applies, self.cost));
             }
             Err(why) => (self.skipped)(self.cost.descriptor, rule, why),
@@ -389,7 +365,8 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     /// Adds a check that the adapter has made for one of its own directives.
     #[inline(always)]
     pub fn add_check(&mut self, check: Check) {
-        self.selected.is_rare |= self.scene.rules.table().is_rare(check.rule);
+        let demand = self.scene.rules.table().demand(check.rule);
+        self.selected.demand = self.selected.demand.max(demand);
         self.selected.checks.push(check);
     }
 
@@ -498,12 +475,25 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     /// Keeps [`Batch::run`] from charging the request, because the adapter has more to do first.
     #[inline(always)]
     pub fn mark_rare(&mut self) {
-        self.selected.is_rare = true;
+        self.selected.demand = Demand::LifeCycle;
+    }
+
+    /// Says whether metrics count the rules that the next descriptors skip, unless `scan` reports
+    /// those rules one by one.
+    #[inline(always)]
+    pub fn tally_skipped(&mut self, is_counted: bool) {
+        if matches!(self.scan, Scan::Candidates | Scan::Tallied) {
+            self.scan = if is_counted {
+                Scan::Tallied
+            } else {
+                Scan::Candidates
+            };
+        }
     }
 
     #[inline(always)]
-    pub(crate) fn is_rare(&self) -> bool {
-        self.selected.is_rare
+    pub(crate) fn demand(&self) -> Demand {
+        self.selected.demand
     }
 
     /// Removes the checks of rules that another selected rule overrides. This comes last, since the
@@ -512,7 +502,7 @@ impl<R: Rules, F: FnMut(usize, RuleIdx, Dropped)> Selector<'_, R, F> {
     fn drop_superseded(&mut self) {
         let table = self.scene.rules.table();
         self.selected.checks.retain(|check| {
-            let Some(why) = table.stands_aside(self.aside, check.rule) else {
+            let Some(why) = table.stands_aside(&self.memory.aside, check.rule) else {
                 return true;
             };
             (self.skipped)(check.descriptor, check.rule, why);
@@ -539,9 +529,9 @@ impl Selected<'_> {
     ) {
         // Does nothing unless the rule's usage is exported for billing.
         name_customer(rules.table(), applies.rule, applies.key, values);
-        if rules.table().is_rare(applies.rule) {
-            cold_path();
-            self.is_rare = true;
+        let demand = rules.table().demand(applies.rule);
+        if demand != Demand::Count {
+            self.demand = self.demand.max(demand);
             push_with_options(self.checks, rules, applies, cost, values);
         } else {
             let location = rules.locate(applies.rule);
@@ -608,7 +598,8 @@ impl Check {
     fn under(rules: &impl Rules, applies: Applies, cost: Cost) -> Check {
         let table = rules.table();
         let rule = applies.rule;
-        let mode = table.rule(rule).map_or(Mode::Enforce, |rule| rule.mode);
+        let written = table.rule(rule);
+        let mode = written.map_or(Mode::Enforce, |rule| rule.mode);
         let mut check = Check::new(applies, rules.locate(rule), mode, cost);
         // With `AtLimit`, a later check of no hits is denied once nothing remains.
         if table.overdraft(rule) == gabion_rule::Overdraft::On && !cost.refund {
@@ -620,6 +611,7 @@ impl Check {
         }
         check.awaits_only_attempts = table.queue(rule).is_some_and(|queue| queue.is_implied);
         check.notifies = table.notify(rule).is_some();
+        check.counts_values = written.is_some_and(|rule| !rule.metric_values.is_empty());
         if let Some(meter) = table.meter(rule) {
             check = metered(check, table, *meter);
         }
@@ -628,7 +620,7 @@ impl Check {
 }
 
 /// [`Check::metered`], with the check's limit converted from units to hits.
-#[cold]
+#[inline]
 fn metered(check: Check, table: &RuleTable, meter: Meter) -> Check {
     let rule = &table.rules()[usize::from(check.rule)];
     let units = check.limit.unwrap_or(rule.algorithm.limit());

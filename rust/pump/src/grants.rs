@@ -402,6 +402,15 @@ impl Grants {
         }
     }
 
+    /// How long hits that need no haste may wait for a poll. The end of a request wakes no dozing
+    /// driver, so slots rule that out.
+    pub fn longest_doze_ns(&self, node: &Node) -> u64 {
+        match self.slots {
+            Some(_) => 0,
+            None => node.doze_ns(),
+        }
+    }
+
     fn may_rest(&self) -> bool {
         self.ownership.may_rest() && self.prompt_at.is_none() && self.commands.is_empty()
     }

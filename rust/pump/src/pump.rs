@@ -393,7 +393,7 @@ impl Pump {
     /// cells on, a turn therefore also counts as idle, unless it leaves a count that peers need
     /// urgently or meets a key that has used half of its limit.
     ///
-    /// Outside nginx the driver can sleep longer still, because requests wake it: see `wake` in
+    /// The driver can sleep longer still, because requests wake it: see `wake` in
     /// `gabion-pipeline`.
     // defines: pmp-8
     fn choose_pause(&mut self, node: &Node, idle: bool) {

@@ -9,15 +9,16 @@
 //! converted, so a stored ban or quota is found through the request's *former key*.
 // defines: rule-38
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 
 use arrayvec::ArrayVec;
 use smallvec::SmallVec;
 
 use crate::attributes::Derivation;
+use crate::attributes::address::AddressText;
 use crate::attributes::scope::Scope;
 use crate::key::{Key, KeyHasher};
-use crate::network::{Network, address_in};
+use crate::network::{Network, Prefixes, address_in};
 use crate::rule::{DescriptorPattern, Matching, Rule, ValuePattern};
 use crate::table::{RuleIdx, RuleTable};
 
@@ -72,10 +73,12 @@ impl AddressForm {
         if self == AddressForm::Whole || value.get(4) != Some(&b':') {
             return None;
         }
-        match address_in(value)? {
-            IpAddr::V6(address) if is_subscriber(address.into()) => Some(network_text(address)),
-            _ => None,
-        }
+        let address = address_in(value).filter(|address| is_subscriber(*address))?;
+        let prefixes = Prefixes {
+            ipv6: SUBSCRIBER_PREFIX,
+            ..Prefixes::WHOLE
+        };
+        AddressText::new(address, prefixes).bytes().try_into().ok()
     }
 
     /// The bytes that release 0.5.0 hashed in place of the text `value`, if it did.
@@ -109,24 +112,6 @@ pub fn counted_network(address: IpAddr) -> Network {
     } else {
         address.into()
     }
-}
-
-/// The canonical text (RFC 5952) of the /64 around a global address. Its last four groups are the
-/// longest run of zeros. `write!` would cost about 1,500 instructions for each decision.
-fn network_text(address: Ipv6Addr) -> Replacement {
-    let groups = &address.segments()[..4];
-    let written = groups.iter().rposition(|group| *group != 0).unwrap_or(0);
-    let mut text = Replacement::new();
-    for group in &groups[..=written] {
-        // 0x0db8 has the digits 2, 1 and 0, counted from the right.
-        let highest = group.checked_ilog(16).unwrap_or(0);
-        for digit in (0..=highest).rev() {
-            text.push(b"0123456789abcdef"[usize::from(group >> (4 * digit) & 0xf)]);
-        }
-        text.push(b':');
-    }
-    text.extend(*b":/64");
-    text
 }
 
 /// How each entry of a rule's descriptor counts an address.

@@ -73,7 +73,7 @@ pub(crate) enum Forms {
 }
 
 /// What else a clause tests, besides its attribute's value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Plain,
     /// The other readings of the path.
@@ -258,6 +258,24 @@ impl Condition {
 }
 
 impl BoundClause {
+    /// For each pattern, the text with which a matching value starts, and whether that is the whole
+    /// value. `None` for a network, or if a pattern starts with a wildcard.
+    pub(crate) fn leading_texts(&self) -> Option<Vec<(&[u8], bool)>> {
+        match &self.matcher {
+            _ if self.kind == Kind::Network => None,
+            Matcher::Exact(text) => Some(vec![(text, true)]),
+            Matcher::Prefix(text) => Some(vec![(text, false)]),
+            Matcher::Other(test) => match &**test {
+                Test::Like(patterns) => {
+                    let all = patterns.iter();
+                    all.map(|pattern| Some((pattern.leading_text()?, pattern.is_literal())))
+                        .collect()
+                }
+                Test::Within(_) => None,
+            },
+        }
+    }
+
     #[inline(always)]
     pub(crate) fn holds(&self, values: &(impl Values + ?Sized), forms: Forms) -> Answer {
         let Operand { at, name } = &self.operand;

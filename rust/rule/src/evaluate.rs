@@ -32,11 +32,14 @@ use crate::key::{Key, KeyHasher, flag_key};
 use crate::lists;
 use crate::program::Program;
 use crate::request::{Applies, Aside, Counted, Dropped, Entries, KeyEntries, Values};
-use crate::request_index::Scan;
+use crate::request_index::{Candidates, Scan};
 use crate::rule::{DescriptorPattern, ValuePattern};
 use crate::step::{FlagIdx, Step};
 use crate::table::{RuleIdx, RuleTable};
 use crate::tier::BoundTiers;
+
+/// Computes a request's [former key](RuleTable::former_key), which most rules never need.
+pub type FormerKey<'f> = &'f dyn Fn() -> Option<Key>;
 
 /// What evaluation needs besides the request's attributes.
 pub trait Environment {
@@ -50,9 +53,10 @@ pub trait Environment {
     /// What a flag is set to, or `None` for its default. It must not change during a request.
     fn flag(&mut self, flag: FlagIdx) -> Option<Share>;
 
-    /// Whether a request stays under its [former key](RuleTable::former_key) instead of `key`.
-    fn keeps_former_key(&self, _rule: RuleIdx, _former: Key, _key: Key) -> bool {
-        false
+    /// The request's [former key](RuleTable::former_key), if the request stays under that instead of
+    /// `key`.
+    fn kept_key(&self, _rule: RuleIdx, _key: Key, _former: FormerKey<'_>) -> Option<Key> {
+        None
     }
 
     /// The counter key of one value, for a rule that hashes its values as they are. The entry's
@@ -61,6 +65,15 @@ pub trait Environment {
     fn key_of_value(&mut self, table: &RuleTable, rule: RuleIdx, value: &[u8]) -> Option<Key> {
         table.key(self.hasher(), rule, &[(b"", value)], self.generation(rule))
     }
+}
+
+/// The working memory of an evaluation, which a caller keeps for its next requests.
+#[derive(Debug, Default)]
+pub struct Workspace {
+    /// The rules that the selected ones override: by naming them in `replaces`, or by `last`, which
+    /// skips all later rules.
+    pub aside: Aside,
+    candidates: Candidates,
 }
 
 /// A rule's test of one run-time flag, with the flag's index and the attribute that a percentage
@@ -72,9 +85,8 @@ struct FlagTest<'r> {
 }
 
 impl RuleTable {
-    /// Evaluates a program's rules with `match: request`, and visits each outcome in configuration
-    /// order. With `Scan::Indexed`, a large domain skips the rules that its index excludes. See
-    /// [`RuleTable::for_each_request_rule`].
+    /// Evaluates a program's rules with `match: request`, as far as `scan` says, and visits each
+    /// outcome in configuration order. See [`RuleTable::for_each_request_rule`].
     #[inline(always)]
     pub fn evaluate_all(
         &self,
@@ -82,69 +94,40 @@ impl RuleTable {
         scan: Scan,
         values: &(impl Values + ?Sized),
         environment: &mut impl Environment,
-        aside: &mut Aside,
+        memory: &mut Workspace,
         mut visit: impl FnMut(RuleIdx, Result<Applies, Dropped>),
     ) {
-        if !self.is_flat(program, scan) {
-            return self.evaluate_candidates(program, scan, values, environment, aside, &mut visit);
+        let Workspace { aside, candidates } = memory;
+        let rules = program.requests.candidates(scan, values, candidates);
+        let any_aside = self.any_aside();
+        // A rule can replace an earlier one, so the rules that displace others are found first.
+        if any_aside {
+            cold_path();
+            self.note_displacing(rules, values, environment, aside);
         }
-        self.evaluate_each(program, values, environment, visit);
-    }
-
-    /// Whether the simpler [`RuleTable::evaluate_each`] can be used instead of
-    /// [`RuleTable::evaluate_all`].
-    ///
-    /// It can if no rule has `replaces` or `last`, and the domain's rules are all scanned rather
-    /// than selected through an index.
-    #[inline(always)]
-    pub fn is_flat(&self, program: &Program, scan: Scan) -> bool {
-        !self.any_aside() && program.requests.is_scanned(scan)
-    }
-
-    /// Runs each step of a program, and visits its outcome.
-    #[inline(always)]
-    pub fn evaluate_each(
-        &self,
-        program: &Program,
-        values: &(impl Values + ?Sized),
-        environment: &mut impl Environment,
-        mut visit: impl FnMut(RuleIdx, Result<Applies, Dropped>),
-    ) {
         // All rules of a domain read the same status.
         let mut lacks_status = false;
-        for &rule in &program.requests.rules {
-            visit(
-                rule,
-                self.run_step(rule, values, environment, &mut lacks_status),
-            );
-        }
-    }
-
-    /// [`RuleTable::evaluate_all`] for a large domain, or for rules that displace others.
-    #[inline(never)]
-    fn evaluate_candidates(
-        &self,
-        program: &Program,
-        scan: Scan,
-        values: &(impl Values + ?Sized),
-        environment: &mut impl Environment,
-        aside: &mut Aside,
-        visit: &mut dyn FnMut(RuleIdx, Result<Applies, Dropped>),
-    ) {
-        let rules = &program.requests;
-        // A rule can replace an earlier one, so the rules that displace others are found first.
-        if self.any_aside() {
-            rules.for_each(scan, values, &mut |rule| {
-                self.note_if_displacing(rule, values, environment, aside);
-            });
-        }
-        rules.for_each(scan, values, &mut |rule| {
-            let mut result = self.evaluate(rule, values, environment);
-            if result.is_ok() && self.any_aside() {
+        for &rule in rules {
+            let mut result = self.run_step(rule, values, environment, &mut lacks_status);
+            if any_aside && result.is_ok() {
+                cold_path();
                 result = self.stands_aside(aside, rule).map_or(result, Err);
             }
             visit(rule, result);
-        });
+        }
+    }
+
+    #[inline(never)]
+    fn note_displacing(
+        &self,
+        rules: &[RuleIdx],
+        values: &(impl Values + ?Sized),
+        environment: &mut impl Environment,
+        aside: &mut Aside,
+    ) {
+        for &rule in rules {
+            self.note_if_displacing(rule, values, environment, aside);
+        }
     }
 
     /// Notes a rule whose `replaces` and `last` take effect for this request. They do if the rule
@@ -348,7 +331,7 @@ impl RuleTable {
             }
             _ => {
                 cold_path();
-                self.key_of_any_entries(rule, entries, environment)
+                self.key_of_any_entries(rule, step, entries, environment)
             }
         }
     }
@@ -357,15 +340,20 @@ impl RuleTable {
     fn key_of_any_entries(
         &self,
         rule: RuleIdx,
+        step: &Step,
         entries: &[(&[u8], &[u8])],
-        environment: &impl Environment,
+        environment: &mut impl Environment,
     ) -> Option<Key> {
         let generation = environment.generation(rule);
-        let key = self.key(environment.hasher(), rule, entries, generation)?;
-        match self.former_key(environment.hasher(), rule, entries, generation) {
-            Some(former) if environment.keeps_former_key(rule, former, key) => Some(former),
-            _ => Some(key),
-        }
+        let key = match entries {
+            [(_, value)] if step.hashes_values => {
+                let network = step.first_address.counted(value);
+                environment.key_of_value(self, rule, network.as_deref().unwrap_or(value))?
+            }
+            _ => self.key(environment.hasher(), rule, entries, generation)?,
+        };
+        let former = || self.former_key(environment.hasher(), rule, entries, generation);
+        Some(environment.kept_key(rule, key, &former).unwrap_or(key))
     }
 
     /// The key of a `match: request` rule that has no `sole_key`, such as a rule with several

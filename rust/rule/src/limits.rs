@@ -71,8 +71,8 @@ pub const MAX_FLAGS: usize = 1_024;
 pub const MAX_RAW_BODY_BYTES: usize = 16 << 10;
 /// Maximum length of a denial's `content-type`.
 pub(crate) const MAX_CONTENT_TYPE_BYTES: usize = 128;
-/// Rules with `match: request` up to which a domain is scanned in full, so that metrics count why
-/// each rule did not apply. A larger domain is searched through an index.
+/// Rules with `match: request` up to which a domain's metrics count why each rule did not apply. In
+/// a larger domain, they leave out the rules that its index excludes.
 pub const MAX_REQUEST_RULES: usize = 256;
 /// Maximum alternatives in one `only_if` or `except_if`.
 pub(crate) const MAX_ALTERNATIVES: usize = 16;

@@ -10,13 +10,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use crate::evaluate::Environment;
+pub use crate::evaluate::{Environment, FormerKey, Workspace};
 use crate::index::Shape;
 pub use crate::key_states::KeyStates;
 use crate::matches::RuleIdx;
 pub use crate::request::KnownFlags;
 use crate::request_index::DomainIndex;
 use crate::rule::{Matching, Mode, Rule};
+pub use crate::step::Demand;
 use crate::step::Steps;
 use crate::table::RuleTable;
 
@@ -147,16 +148,32 @@ impl RuleTable {
 
     /// The program of only some rules of a domain, given in configuration order.
     pub fn program_of(&self, indices: &[RuleIdx]) -> Program {
-        Program::new(indices, self.rules(), &self.steps)
+        let mut program = Program::new(indices, self.rules(), &self.steps);
+        // Only a whole domain's tallies are ever taken.
+        program.requests.forgo_tallies();
+        program
     }
 
-    /// Whether a request needs more than a charge of this rule's counter, such as a queue or a ban,
-    /// and so leaves the fast path.
-    ///
-    /// That is also true of an index beyond the rules, which stands for a limit that the caller
-    /// sent with its request.
+    /// What a rule needs of a request. An index beyond the rules stands for a limit that the caller
+    /// sent with its request, and gives the most.
     #[inline(always)]
-    pub fn is_rare(&self, rule: RuleIdx) -> bool {
-        self.step(rule).is_none_or(|step| step.is_rare)
+    pub fn demand(&self, rule: RuleIdx) -> Demand {
+        self.step(rule)
+            .map_or(Demand::LifeCycle, |step| step.demand)
+    }
+
+    /// Whether any domain leaves skipped rules to [`RuleTable::take_exclusions`].
+    pub fn tallies_exclusions(&self) -> bool {
+        let mut programs = self.programs.by_domain.values();
+        programs.any(|program| program.requests.exclusions.is_some())
+    }
+
+    /// The requests that [`Scan::Tallied`](crate::Scan::Tallied) has kept from a rule since the last
+    /// call. Each would have failed the rule's `only_if`.
+    pub fn take_exclusions(&self, rule: RuleIdx) -> u64 {
+        let domain = self.rule(rule).map(|rule| rule.domain.as_bytes());
+        let program = domain.and_then(|domain| self.program(domain));
+        let exclusions = program.and_then(|program| program.requests.exclusions.as_ref());
+        exclusions.map_or(0, |exclusions| exclusions.take(rule))
     }
 }

@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 
 use crate::attributes::{AttributeRef, Found};
 use crate::control::Share;
-use crate::evaluate::Environment;
+use crate::evaluate::{Environment, Workspace};
 use crate::key::{Key, KeyHasher};
 use crate::limits::{MAX_DESCRIPTOR_ENTRIES, MAX_FLAGS, MAX_MATCHED_RULES, MAX_STANDING};
 use crate::lists;
@@ -312,7 +312,10 @@ impl RuleTable {
         visit: impl FnMut(RuleIdx, Result<Applies, Dropped>),
     ) {
         if let Some(program) = self.program(domain) {
-            self.evaluate_all(program, scan, values, &mut context, aside, visit);
+            let mut memory = Workspace::default();
+            std::mem::swap(&mut memory.aside, aside);
+            self.evaluate_all(program, scan, values, &mut context, &mut memory, visit);
+            *aside = memory.aside;
         }
     }
 

@@ -1,46 +1,89 @@
 //! Selects the `match: request` rules that can apply to a request.
 //!
-//! A domain's rules are evaluated in configuration order for each set of attributes. Up to
-//! `MAX_REQUEST_RULES` (256), all of them are evaluated, so that metrics can count why each was
-//! skipped. A larger domain uses this index, and metrics do not record the rules that it excludes.
+//! A domain's rules are evaluated in configuration order for each set of attributes. From 8 rules
+//! on, an index leaves out those that require another value or prefix of some attribute, in their
+//! descriptors or in each alternative of `only_if`. Other rules are always candidates.
 //!
-//! A rule that requires an attribute to have an exact value or a prefix, in its descriptors or in a
-//! single `only_if` alternative, is indexed by that value. Other rules are always candidates.
+//! Up to `MAX_REQUEST_RULES` (256), metrics count a rule that is left out as if it had been
+//! evaluated. So a rule is indexed there only if the reason for skipping it is certain. In a larger
+//! domain, metrics do not record the rules that the index excludes.
 // defines: pol-2
+
+mod exclusions;
+mod trie;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use arrayvec::ArrayVec;
 use smallvec::SmallVec;
 
 use crate::attributes::value::Values;
-use crate::attributes::{AttributeRef, Found, Glob, SentPath};
-use crate::condition::{Kind, Test};
+use crate::attributes::{AttributeRef, Found, SentPath};
+use crate::bindings::STATUS;
+use crate::condition::{BoundClause, Kind};
 use crate::index::Shape;
 use crate::limits::MAX_REQUEST_RULES;
-use crate::matches::{RuleIdx, merge};
-use crate::normal_form;
+use crate::matches::RuleIdx;
+use crate::normal_form::{self, Examined, Readings};
 use crate::rule::Rule;
 use crate::step::Step;
+use exclusions::Exclusions;
+use trie::{Text, Trie};
 
-/// Which rules [`crate::RuleTable::for_each_request_rule`] reports.
+/// The fewest rules for which a domain has an index.
+const RULES_MIN: usize = 8;
+/// The fewest rules that an index must be able to exclude, since a lookup costs about as much as
+/// evaluating one or two.
+const INDEXED_MIN: usize = 3;
+
+/// Which rules of a domain are evaluated and reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scan {
-    /// In a domain of more than [`MAX_REQUEST_RULES`] such rules, skips those that require another
-    /// value of some attribute. For decisions.
+    /// Only those that the index finds.
+    Candidates,
+    /// The same, for a request that metrics count. They get the other rules from
+    /// [`crate::RuleTable::take_exclusions`].
+    Tallied,
+    /// Every rule whose skipping metrics would count, so all up to [`MAX_REQUEST_RULES`].
     Indexed,
-    /// Reports every rule of the domain. For explanations.
+    /// Every rule. For explanations.
     All,
 }
 
-/// The rules of one domain. Each is in `unindexed` or in exactly one lookup.
+/// Working memory for the rules that an index finds.
+#[derive(Debug, Default)]
+pub(crate) struct Candidates(SmallVec<[RuleIdx; 64]>);
+
+impl Candidates {
+    #[inline(always)]
+    fn add(&mut self, rules: &[RuleIdx]) {
+        for &rule in rules {
+            self.0.push(rule);
+        }
+    }
+
+    /// Puts them in configuration order. Several readings or texts can lead to one rule.
+    #[inline(always)]
+    fn order(&mut self) {
+        if !self.0.is_sorted_by(|a, b| a < b) {
+            self.0.sort_unstable();
+            self.0.dedup();
+        }
+    }
+}
+
+/// The rules of one domain.
 #[derive(Debug)]
 pub(crate) struct DomainIndex {
     /// All of them, in configuration order.
     pub(crate) rules: Vec<RuleIdx>,
-    /// The rules that require no particular value, and so are candidates for every request.
-    unindexed: Vec<RuleIdx>,
+    /// Empty if the domain has no index.
     lookups: Vec<Lookup>,
+    /// The rules that are in no lookup, and so are candidates for every request.
+    unindexed: Vec<RuleIdx>,
+    /// Set if there is an index, and metrics count the rules that it excludes.
+    pub(crate) exclusions: Option<Exclusions>,
+    /// The attribute whose presence marks an evaluation after the response.
+    status: AttributeRef,
 }
 
 impl DomainIndex {
@@ -49,233 +92,288 @@ impl DomainIndex {
     /// That requirement is the most selective one. If all rules require `method=GET` and each
     /// requires another `path`, they are indexed by `path`.
     pub(crate) fn new(indices: &[RuleIdx], all: &[Rule], steps: &[Step]) -> Self {
-        let rules = &Vec::from_iter(indices.iter().map(|&index| {
+        let is_counted = indices.len() <= MAX_REQUEST_RULES;
+        let rules = Vec::from_iter(indices.iter().map(|&index| {
             let at = usize::from(index);
-            (index, requirements(&all[at], &steps[at]))
+            (index, requirements(&all[at], &steps[at], is_counted))
         }));
         let mut uses = BTreeMap::<&Requirement<'_>, usize>::new();
-        for requirement in rules.iter().flat_map(|(_, required)| required) {
+        for requirement in rules.iter().flat_map(|(_, cases)| cases).flatten() {
             *uses.entry(requirement).or_default() += 1;
         }
         let mut unindexed = Vec::new();
-        let mut lookups = BTreeMap::new();
-        for (rule, required) in rules {
-            let Some(rarest) = required.iter().min_by_key(|one| uses.get(one)) else {
+        let mut conditional = Vec::new();
+        let mut drafts = BTreeMap::<_, Draft>::new();
+        for (rule, cases) in &rules {
+            let rarest = cases
+                .iter()
+                .map(|case| case.iter().min_by_key(|one| uses.get(one)));
+            let Some(rarest) = rarest.collect::<Option<Vec<_>>>() else {
                 unindexed.push(*rule);
                 continue;
             };
-            let entry = lookups.entry((rarest.attribute, rarest.shape));
-            let lookup = entry.or_insert_with(|| Lookup {
-                name: rarest.name.into(),
-                attribute: rarest.attribute,
-                shape: rarest.shape,
-                rules: Vec::new(),
-                by_value: BTreeMap::new(),
-            });
-            lookup.rules.push(*rule);
-            for value in &rarest.values {
-                lookup
-                    .by_value
-                    .entry(value[..].into())
-                    .or_default()
-                    .push(*rule);
+            let has_condition = !steps[usize::from(*rule)].only_if.is_empty();
+            if has_condition {
+                conditional.push(*rule);
+            }
+            for one in rarest {
+                let draft = drafts.entry(one.reading).or_default();
+                draft.rules.push(*rule);
+                if is_counted && !has_condition {
+                    draft.keyed.push(*rule);
+                }
+                let texts = one.texts.iter();
+                draft.texts.extend(texts.map(|text| (text.clone(), *rule)));
             }
         }
+        let has_index =
+            indices.len() >= RULES_MIN && indices.len() - unindexed.len() >= INDEXED_MIN;
+        let drafts = drafts.into_iter().filter(|_| has_index);
+        let first = indices.first().map(|first| &steps[usize::from(*first)]);
         Self {
             rules: indices.to_vec(),
+            lookups: drafts.map(Lookup::new).collect(),
             unindexed,
-            lookups: lookups.into_values().collect(),
+            exclusions: (has_index && is_counted).then(|| Exclusions::new(conditional)),
+            status: first.map_or(crate::bindings::UNBOUND, |step| step.status),
         }
     }
 
-    /// Whether every rule is a candidate for every request.
-    #[inline(always)]
-    pub(crate) fn is_scanned(&self, scan: Scan) -> bool {
-        scan == Scan::All || self.rules.len() <= MAX_REQUEST_RULES
+    /// Evaluates every rule whose skipping metrics count, in place of tallying.
+    pub(crate) fn forgo_tallies(&mut self) {
+        if self.exclusions.take().is_some() {
+            self.lookups.clear();
+        }
     }
 
-    /// Visits the candidates for a request in configuration order.
-    #[inline(never)]
-    pub(crate) fn for_each(
-        &self,
+    /// The rules to evaluate for a request, in configuration order.
+    #[inline(always)]
+    pub(crate) fn candidates<'c>(
+        &'c self,
         scan: Scan,
         values: &(impl Values + ?Sized),
-        visit: &mut dyn FnMut(RuleIdx),
-    ) {
-        if self.is_scanned(scan) {
-            for &rule in &self.rules {
-                visit(rule);
-            }
-            return;
+        found: &'c mut Candidates,
+    ) -> &'c [RuleIdx] {
+        if self.lookups.is_empty() {
+            return &self.rules;
         }
-        let mut previous = None;
-        merge(
-            || self.candidates(values),
-            |rule| {
-                // Several readings of a value can lead to one rule, which is visited only
-                // once.
-                if previous != Some(rule) {
-                    previous = Some(rule);
-                    visit(rule);
-                }
-            },
-        );
+        self.search(scan, values, found)
     }
 
-    /// The sorted lists of the rules that can apply to a request.
-    fn candidates<'a>(
-        &'a self,
-        values: &'a (impl Values + ?Sized),
-    ) -> impl Iterator<Item = &'a [RuleIdx]> {
-        self.lookups
-            .iter()
-            .flat_map(|lookup| lookup.candidates(values))
-            .chain([self.unindexed.as_slice()])
+    #[inline(never)]
+    fn search<'c>(
+        &'c self,
+        scan: Scan,
+        values: &(impl Values + ?Sized),
+        found: &'c mut Candidates,
+    ) -> &'c [RuleIdx] {
+        if scan == Scan::All || scan == Scan::Indexed && self.exclusions.is_some() {
+            return &self.rules;
+        }
+        found.0.clear();
+        for lookup in &self.lookups {
+            lookup.find(values, found);
+        }
+        found.order();
+        // With a status, the values describe the response to a request that is counted already.
+        if let (Scan::Tallied, Some(exclusions)) = (scan, &self.exclusions)
+            && matches!(values.value(STATUS.as_bytes(), self.status), Found::Absent)
+        {
+            exclusions.count(&found.0);
+        }
+        if !self.unindexed.is_empty() {
+            found.add(&self.unindexed);
+            found.order();
+        }
+        &found.0
     }
 }
 
-/// Rules that compare the same part of the same attribute.
+/// An attribute, and the spellings of its value that count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Reading<'r> {
+    attribute: AttributeRef,
+    kind: Kind,
+    name: &'r [u8],
+}
+
+/// The parts of a [`Lookup`] while it is built.
+#[derive(Default)]
+struct Draft {
+    rules: Vec<RuleIdx>,
+    keyed: Vec<RuleIdx>,
+    texts: Vec<(Text, RuleIdx)>,
+}
+
+/// Rules that compare the same attribute.
 #[derive(Debug)]
 struct Lookup {
     name: Box<[u8]>,
     attribute: AttributeRef,
-    shape: Shape,
-    /// All rules of this lookup, for a request whose attribute cannot be read.
+    kind: Kind,
+    /// All of them. They are candidates if the attribute is unreadable, because evaluating them is
+    /// what reports the failure.
     rules: Vec<RuleIdx>,
-    /// The rules that accept each value or prefix. A rule is listed under each that it accepts.
-    by_value: BTreeMap<Box<[u8]>, Vec<RuleIdx>>,
+    /// Those whose metrics count a request that lacks the attribute.
+    keyed: Vec<RuleIdx>,
+    trie: Trie,
 }
 
 impl Lookup {
-    /// The rules for each reading of the attribute's value.
-    fn candidates(&self, values: &(impl Values + ?Sized)) -> ArrayVec<&[RuleIdx], 5> {
-        let mut lists = ArrayVec::new();
-        match values.value(&self.name, self.attribute) {
-            Found::Value(path) if matches!(self.attribute, AttributeRef::Path(_)) => {
-                lists.push(self.rules_for_path(path));
-                match values.sent_path(self.attribute) {
-                    SentPath::AsValue | SentPath::Unexamined => {}
-                    SentPath::Rewritten(sent) => lists.push(self.rules_for_path(sent)),
-                    SentPath::Unusual(readings) => {
-                        lists.extend(readings.all().map(|path| self.rules_for_path(path)));
-                    }
-                }
-            }
-            Found::Value(value) => {
-                lists.push(self.rules_for(value));
-                if *self.name == *b"host" {
-                    lists.push(self.rules_for(&normal_form::host(value)));
-                }
-            }
-            Found::Absent => {}
-            // The attribute is unreadable. All its rules are candidates, because evaluating them is
-            // what reports the failure.
-            Found::Failed => lists.push(&self.rules[..]),
+    fn new((reading, draft): (Reading<'_>, Draft)) -> Lookup {
+        Lookup {
+            name: reading.name.into(),
+            attribute: reading.attribute,
+            kind: reading.kind,
+            rules: draft.rules,
+            keyed: draft.keyed,
+            trie: Trie::new(draft.texts),
         }
-        lists
     }
 
-    fn rules_for_path(&self, path: &[u8]) -> &[RuleIdx] {
-        match self.shape {
-            Shape::Prefix(length) => {
-                self.rules_for(&in_lower_case(path.get(..length).unwrap_or(path)))
+    /// Adds the rules for each reading of the attribute's value.
+    #[inline(always)]
+    fn find(&self, values: &(impl Values + ?Sized), found: &mut Candidates) {
+        let value = match values.value(&self.name, self.attribute) {
+            Found::Value(value) => value,
+            Found::Absent => return found.add(&self.keyed),
+            Found::Failed => return found.add(&self.rules),
+        };
+        if self.kind != Kind::Path {
+            self.find_text(value, found);
+            if self.kind == Kind::Host {
+                self.find_normal_host(value, found);
             }
-            _ => self.rules_for(&in_lower_case(without_final_slashes(path))),
+            return;
+        }
+        self.find_path(value, found);
+        match values.sent_path(self.attribute) {
+            SentPath::AsValue => {}
+            SentPath::Rewritten(sent) => self.find_path(sent, found),
+            SentPath::Unusual(readings) => self.find_readings(readings, found),
+            SentPath::Unexamined => self.find_target(value, found),
         }
     }
 
     #[inline]
-    fn rules_for(&self, value: &[u8]) -> &[RuleIdx] {
-        let Some(part) = self.shape.part(value) else {
-            return &[];
-        };
-        self.by_value.get(part).map_or(&[], Vec::as_slice)
+    fn find_text(&self, value: &[u8], found: &mut Candidates) {
+        self.trie.find(value, value.len(), |byte| *byte, found);
+    }
+
+    /// This is out of line, because the normal form takes a kilobyte of the frame.
+    #[inline(never)]
+    fn find_normal_host(&self, authority: &[u8], found: &mut Candidates) {
+        self.find_text(&normal_form::host(authority), found);
+    }
+
+    #[inline]
+    fn find_path(&self, path: &[u8], found: &mut Candidates) {
+        let whole_length = without_final_slashes(path).len();
+        self.trie
+            .find(path, whole_length, u8::to_ascii_lowercase, found);
+    }
+
+    #[cold]
+    fn find_readings(&self, readings: &Readings, found: &mut Candidates) {
+        for path in readings.all() {
+            self.find_path(path, found);
+        }
+    }
+
+    /// Searches for a path that has not been normalized.
+    #[inline(never)]
+    fn find_target(&self, target: &[u8], found: &mut Candidates) {
+        match Readings::examine(target) {
+            Examined::Usual(path) => self.find_path(path, found),
+            Examined::Unusual(readings) => self.find_readings(&readings, found),
+        }
     }
 }
 
-fn in_lower_case(text: &[u8]) -> SmallVec<[u8; 1_024]> {
-    text.iter().map(u8::to_ascii_lowercase).collect()
-}
-
+#[inline]
 fn without_final_slashes(mut path: &[u8]) -> &[u8] {
-    while let Some(rest) = path.strip_suffix(b"/") {
+    while let [rest @ .., b'/'] = path {
         path = rest;
     }
     path
 }
 
-/// A necessary condition of a rule: the `shape` part of an attribute is one of `values`.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+/// A condition on one attribute: its value is one of `texts`, or starts with one.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Requirement<'r> {
-    attribute: AttributeRef,
-    shape: Shape,
-    values: BTreeSet<Vec<u8>>,
-    name: &'r [u8],
+    reading: Reading<'r>,
+    texts: BTreeSet<Text>,
 }
 
 impl<'r> Requirement<'r> {
-    /// Requires one of `texts`, as the whole value if `is_exact`, or else at its start.
-    ///
-    /// Prefixes are cut to a common length, so `/api/` and `/admin/` give `/api` and `/adm`. A path
-    /// is indexed in lower case and without a final slash, since it matches loosely.
-    fn new(name: &'r [u8], attribute: AttributeRef, texts: &[&[u8]], is_exact: bool) -> Self {
-        let mut values = Vec::from_iter(texts.iter().map(|text| match attribute {
-            AttributeRef::Path(_) => {
-                without_final_slashes(&normal_form::readable(text)).to_ascii_lowercase()
+    /// Each text comes with whether it is the whole value. A path matches loosely, so it is indexed
+    /// in lower case, and `/api/*` also takes `/api`.
+    fn new(reading: Reading<'r>, leading: &[(&[u8], bool)]) -> Self {
+        let mut texts = BTreeSet::new();
+        for &(text, is_whole) in leading {
+            let mut add = |bytes, is_whole| texts.insert(Text { bytes, is_whole });
+            if reading.kind != Kind::Path {
+                add(text.to_vec(), is_whole);
+                continue;
             }
-            _ => text.to_vec(),
-        }));
-        let mut shape = Shape::Exact;
-        if !is_exact {
-            let length = values.iter().map(Vec::len).min().unwrap_or(0);
-            shape = Shape::Prefix(length);
-            for value in &mut values {
-                value.truncate(length);
+            add(without_final_slashes(text).to_ascii_lowercase(), true);
+            if !is_whole {
+                add(text.to_ascii_lowercase(), false);
             }
         }
-        Requirement {
-            attribute,
-            shape,
-            values: values.into_iter().collect(),
-            name,
-        }
+        Requirement { reading, texts }
+    }
+
+    fn of_clause(clause: &'r BoundClause) -> Option<Self> {
+        let reading = Reading {
+            attribute: clause.operand.at,
+            kind: clause.kind,
+            name: &clause.operand.name,
+        };
+        Some(Requirement::new(reading, &clause.leading_texts()?))
     }
 }
 
-/// The necessary conditions of a rule by which it could be indexed. `only_if` counts only if it has
-/// a single alternative, since no clause is necessary when another alternative can hold instead.
-fn requirements<'r>(rule: &'r Rule, step: &Step) -> Vec<Requirement<'r>> {
-    let mut found = Vec::new();
-    let keys = step.bindings.iter().flat_map(|bindings| &bindings.keys);
-    for (entry, attribute) in rule.descriptors.iter().zip(keys) {
-        let (shape, value) = Shape::of(&entry.value);
-        // A fallback stands in for an absent value, so an entry with one requires nothing.
-        if shape != Shape::Any && entry.fallback.is_none() {
-            let is_exact = shape == Shape::Exact;
-            found.push(Requirement::new(&entry.key, *attribute, &[value], is_exact));
-        }
+/// For each alternative of a rule's `only_if`, or for the rule if it has none, the requirements
+/// without which the rule does not apply.
+///
+/// If metrics count skipped rules, only those requirements qualify that evaluation tests first.
+fn requirements<'r>(rule: &'r Rule, step: &'r Step, is_counted: bool) -> Vec<Vec<Requirement<'r>>> {
+    if is_counted && step.has_flag {
+        return vec![Vec::new()];
     }
-    if let [alternative] = &*rule.only_if {
-        // The compiled clauses, which are in the same order and hold the references.
-        let all = step.only_if.alternatives().flatten();
-        for (clause, bound) in alternative.clauses.iter().zip(all) {
-            // A network has no leading text, and neither has a pattern that starts with a wildcard.
-            let Test::Like(patterns) = &clause.test else {
-                continue;
-            };
-            let leading: Option<Vec<_>> = patterns.iter().map(Glob::leading_text).collect();
-            if let Some(texts) = leading
-                && bound.kind != Kind::Network
-            {
-                let is_exact = patterns.iter().all(Glob::is_literal);
-                found.push(Requirement::new(
-                    &clause.key,
-                    bound.operand.at,
-                    &texts,
-                    is_exact,
-                ));
-            }
-        }
+    let has_conditions = !step.only_if.is_empty() || !step.except_if.is_empty();
+    let entries = match (is_counted, has_conditions) {
+        (false, _) => rule.descriptors.len(),
+        (true, false) => 1,
+        (true, true) => 0,
+    };
+    let of_key = Vec::from_iter((0..entries).filter_map(|at| of_entry(rule, step, at)));
+    if step.only_if.is_empty() {
+        return vec![of_key];
     }
-    found
+    let cases = step.only_if.alternatives().map(|clauses| {
+        let of_clauses = clauses.iter().filter_map(Requirement::of_clause);
+        of_key.iter().cloned().chain(of_clauses).collect()
+    });
+    cases.collect()
+}
+
+/// What the entry at this position of a rule's descriptor requires.
+fn of_entry<'r>(rule: &'r Rule, step: &'r Step, at: usize) -> Option<Requirement<'r>> {
+    let entry = rule.descriptors.get(at)?;
+    let bindings = step.bindings.as_ref()?;
+    let attribute = *bindings.keys.get(at)?;
+    if matches!(attribute, AttributeRef::Path(_)) {
+        return Requirement::of_clause(bindings.path_value.alternatives().next()?.first()?);
+    }
+    let (shape, value) = Shape::of(&entry.value);
+    let reading = Reading {
+        attribute,
+        kind: Kind::Plain,
+        name: &entry.key,
+    };
+    // A fallback stands in for an absent value, so an entry with one requires nothing.
+    (shape != Shape::Any && entry.fallback.is_none())
+        .then(|| Requirement::new(reading, &[(value, shape == Shape::Exact)]))
 }

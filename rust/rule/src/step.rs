@@ -27,13 +27,23 @@ use crate::tier::BoundTiers;
 /// An index into [`crate::RuleTable::flags`].
 pub type FlagIdx = u16;
 
+/// What a rule needs of a request that it applies to, from least to most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Demand {
+    /// A charge of its counter, and nothing else.
+    Count,
+    /// Steps that the decision itself can take, as for a price, a ban or a slot.
+    Options,
+    /// A grant from the key's owner or a turn in a queue, unless the member needs neither.
+    Turn,
+    /// Steps before or after the decision, such as a delay or a charge for the response.
+    LifeCycle,
+}
+
 /// One rule, in the form in which requests evaluate it.
 #[derive(Debug)]
 pub(crate) struct Step {
-    /// Whether a request needs more than a charge of its counter if this rule applies, for example
-    /// a concurrency slot, a computed cost, or the consent of another member. Such a request leaves
-    /// the fast path.
-    pub(crate) is_rare: bool,
+    pub(crate) demand: Demand,
     /// Whether it has `if_flag` or `unless_flag`.
     pub(crate) has_flag: bool,
     /// Whether it has `charge`, which defers the counting of a request until its response.
@@ -82,7 +92,7 @@ impl Step {
         Step {
             first_address: addresses.first().copied().unwrap_or(AddressForm::Whole),
             addresses,
-            is_rare: is_rare(rule),
+            demand: Demand::of(rule),
             has_flag: rule.switch.is_some(),
             has_charge: rule.charge.is_some(),
             // A rule from an envoyproxy/ratelimit file (`reference`) can rewrite its entries.
@@ -191,24 +201,32 @@ impl Steps {
     }
 }
 
-/// See [`Step::is_rare`].
-fn is_rare(rule: &Rule) -> bool {
-    rule.mode != Mode::Enforce
-        || rule.charge.is_some()
-        || defers_limit(rule)
-        || rule.overdraft.is_stated()
-        || rule.delay.is_some()
-        || rule.ban_seconds.is_some()
-        // The one member that owns the key has to grant the quota.
-        || rule.asks_owner()
-        || rule.queue.is_some()
-        || rule.notify.is_some()
-        || rule.has_price()
-// Only the slow path counts verdicts by value.
-|| !rule.metric_values.is_empty()
-        // The rule holds slots or reservations, or counts in units of several hits. The name of its
-        // counters does not matter here, so it is 0.
-        || !Meter::of(rule, 0).is_plain()
+impl Demand {
+    fn of(rule: &Rule) -> Demand {
+        // The name of the rule's counters does not matter here, so it is 0.
+        let is_metered = !Meter::of(rule, 0).is_plain();
+        let is_enforced = rule.mode == Mode::Enforce;
+        let outlasts_decision =
+            rule.charge.is_some() || rule.delay.is_some() || rule.overdraft.is_stated();
+        // A dry run reports what its queue would have done.
+        let is_rehearsed = !is_enforced && rule.queue.is_some();
+        let has_options = !is_enforced
+            || is_metered
+            || defers_limit(rule)
+            || rule.ban_seconds.is_some()
+            || rule.notify.is_some()
+            || rule.has_price()
+            || !rule.metric_values.is_empty();
+        if outlasts_decision || is_rehearsed {
+            Demand::LifeCycle
+        } else if rule.asks_owner() || rule.queue.is_some() {
+            Demand::Turn
+        } else if has_options {
+            Demand::Options
+        } else {
+            Demand::Count
+        }
+    }
 }
 
 /// See `Step::defers_limit`. A *scaled* rule is a token bucket with tiers.

@@ -491,7 +491,8 @@ impl<'a> Target<'a> {
             table,
             index: at,
         };
-        Some(if stored.keeps(former, key, || admin.now()) {
+        let kept = stored.kept_key(key, &|| Some(former), || admin.now());
+        Some(if kept.is_some() {
             Keys {
                 key: former,
                 other: key,

@@ -32,28 +32,31 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             tokio::task::yield_now().await;
         } else {
             let pause = self.pause(sleep.until, mono);
-            self.wait_for_event(pause, sleep.wakeable).await;
+            let waker = &self.shared.waker;
+            if waker.traffic().allowance.watch(sleep.wakes_at) {
+                waker.rouse();
+            }
+            self.wait_for_event(pause).await;
         }
-        if self.rest.is_resting()
-            && let Some(idle) = self.shared.waker.idle()
-        {
-            let mono = monotonic_now();
+        let mono = monotonic_now();
+        if let Some(late_ns) = self.rest.end(self.shared.waker.traffic(), mono) {
             // The node takes a long gap between turns for a stall, and widens the bound that it
-            // reports on excess hits. No hits wait during a rest, so only the time since the rest
-            // should have ended, by its timer or by a request, counts as a stall.
-            let late_ns = self.rest.end(idle, mono).unwrap_or(0);
+            // reports on excess hits. Only the time since a rest or a doze should have ended, by its
+            // timer or by a request, counts as a stall.
             self.node.rested_until(mono - late_ns);
+            if self.rest.is_doze() {
+                self.node.dozed_until(mono);
+            }
         } else if self.is_unhurried() {
-            self.node.rested_until(monotonic_now());
+            self.node.rested_until(mono);
         }
     }
 
-    /// Chooses the end of the sleep, and begins a rest if requests are able to end one.
+    /// Chooses the end of the sleep, and begins a rest or a doze if requests are able to end one.
     ///
     /// The schedule polls at full speed until the pump has made one pass over the table (`passes`),
     /// and follows the node's rounds of urgent updates (`rounds`). `grants` has the timeouts of
-    /// requests that wait under exact limits. `idle` is the record through which a request ends a
-    /// rest, and is `None` if the host does not report its requests.
+    /// requests that wait under exact limits.
     fn plan_sleep(&mut self, mono: Monotonic) -> Sleep {
         let passes = self.pump.stats().scrub_passes;
         let rounds = self.node.stats().rounds;
@@ -68,18 +71,17 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
             .min();
         let sleep = self.schedule.sleep(mono, passes, rounds, deadline);
         // A request would have to end a rest by a system call, although nobody waits for its hits.
-        if self.is_unhurried() {
+        let traffic = self.shared.waker.traffic();
+        if self.is_unhurried() || !traffic.allowance.is_attached() {
             return sleep;
         }
-        let Some(idle) = self.shared.waker.idle() else {
-            return sleep;
-        };
         let plan = Plan {
             now: mono,
             longest_ns: self.pump.longest_rest_ns(&self.node, grants, now),
+            doze_ns: grants.longest_doze_ns(&self.node),
             deadline,
         };
-        self.rest.begin(idle, sleep, plan)
+        self.rest.begin(traffic, sleep, plan)
     }
 
     /// The length of the timer for a sleep until `until`, or until an earlier attempt to bind or
@@ -106,10 +108,9 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         Duration::from_nanos(pause_ns.max(POLL_MIN_NS - TIMER_EARLY_NS))
     }
 
-    /// Waits for the timer or for any new work. `is_wakeable` lets many new hits end the sleep
-    /// early (`woken`). The first request of a rest, or a reader of the status, always can
-    /// (`roused`).
-    async fn wait_for_event(&mut self, pause: Duration, is_wakeable: bool) {
+    /// Waits for the timer or for any new work. Requests and readers of the status end the sleep
+    /// through `roused`.
+    async fn wait_for_event(&mut self, pause: Duration) {
         let held = self.holds_gossip();
         let Discovery {
             peers, has_ended, ..
@@ -129,9 +130,8 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         // Polling whenever the timer fires saves a second wake-up if it fires early.
         let poll = async {
             let timer = pin!(tokio::time::sleep(pause));
-            let woken = pin!(self.shared.waker.woken());
             let roused = pin!(self.shared.waker.roused());
-            first_of([(true, roused), (is_wakeable, woken), (true, timer)]).await;
+            first_of([(true, roused), (true, timer)]).await;
             self.schedule.wake();
         };
         // Each flag says whether its event is awaited. A turn takes no peer set while gossip is

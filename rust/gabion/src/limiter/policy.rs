@@ -18,7 +18,7 @@ use super::budget::Checked;
 use super::domain::Domain;
 use crate::http_request::{Field, Needs};
 use crate::runtime::{self, Resources, Ruleset};
-use gabion_pipeline::stats::{RuleCounts, RuleStats};
+use gabion_pipeline::stats::{Counter, RuleCounts, RuleStats};
 use gabion_support::throttle::Gate;
 
 /// How many workers a limiter has. It is a power of two, so a thread finds its worker with a mask.
@@ -225,10 +225,29 @@ impl Policy {
         states.map(|state| state.of_worker(worker)).collect()
     }
 
+    /// Counts the requests that have skipped a rule without evaluating it.
+    fn count_exclusions(&self, rule: RuleIdx) {
+        let requests = self.ruleset.rules.take_exclusions(rule);
+        if requests > 0 {
+            self.shared_stats(rule).add(Counter::OnlyIf, requests);
+        }
+    }
+
     /// The index of a rule's [`Label`].
     #[inline]
     pub(super) fn label(&self, rule: RuleIdx) -> usize {
         self.labels[usize::from(rule)]
+    }
+}
+
+/// The rules' statistics outlive the policy, but its tallies do not.
+impl Drop for Policy {
+    fn drop(&mut self) {
+        if self.ruleset.rules.tallies_exclusions() {
+            for rule in (0..=RuleIdx::MAX).take(self.states.len()) {
+                self.count_exclusions(rule);
+            }
+        }
     }
 }
 
@@ -285,6 +304,9 @@ impl runtime::Policy for Policy {
     }
 
     fn counts(&self, rule: usize) -> RuleCounts {
+        if let Ok(rule) = RuleIdx::try_from(rule) {
+            self.count_exclusions(rule);
+        }
         let state = self.states.get(rule);
         state.map(|state| state.counts()).unwrap_or_default()
     }

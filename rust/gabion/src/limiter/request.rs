@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use gabion_admin::preview::{Answer, Previewed, Skip, explain};
 use gabion_admit::headers::Families;
-use gabion_observe::recorder::{self, Delayed, Recorder, has_options};
+use gabion_observe::recorder::{self, Delayed, Recorder};
 use gabion_observe::verdict_log::{Subject, VerdictLine};
 use gabion_pipeline::caller::Caller;
 use gabion_pipeline::clients::{Client, counts_by_address, counts_by_forwarded, forwarded_in_key};
@@ -194,7 +194,7 @@ impl Request<'_> {
         if self.is_sampled() || finding.said() != Said::Allowed {
             self.record(reporter, finding, now);
         }
-        if has_options(&self.policy.ruleset.rules, finding.check) {
+        if finding.check.is_observed() {
             self.recorder(reporter)
                 .rule_options(finding, is_withheld, now);
         }

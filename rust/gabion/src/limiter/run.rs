@@ -1,6 +1,6 @@
 //! Decides a limiter's request, on a fast path if it can.
 //!
-//! [`Batch::run`] selects the rules and, if they only count, charges them. That part is inlined,
+//! [`Batch::run`] selects the rules and, unless they need a life cycle, charges them. That part is inlined,
 //! and most requests end there. The others continue out of line in [`Request::finish`]. A request
 //! that needs more than a count may be parked there. Its caller then waits and decides it again,
 //! with its state kept in an [`OpenRequest`].
@@ -9,12 +9,11 @@ mod delayed;
 
 use std::hint::cold_path;
 
-use gabion_driver::HitWeight;
 use gabion_observe::zero_hits::warn_if_slot_is_skipped;
 use gabion_pipeline::ReferenceMode;
 use gabion_pipeline::lifecycle::{Decided, End, Estimate};
 use gabion_pipeline::run::{Charged, Progress};
-use gabion_rule::{ClusterTime, Dropped, Rule, RuleIdx};
+use gabion_rule::{ClusterTime, Dropped, Rule, RuleIdx, Scan};
 
 use super::budget;
 use super::clock::Stopwatch;
@@ -28,7 +27,7 @@ use crate::in_flight::Flight;
 use crate::runtime::{Ruleset, Services, note_absent};
 use delayed::Delayed;
 use gabion_pipeline::stats::Counter;
-use gabion_pipeline::{Batch, Check, Finding, Matched, Selector, Store};
+use gabion_pipeline::{Batch, Check, Finding, Matched, Means, Selector, Store};
 
 /// What a request keeps after its decision, or while it waits for one.
 #[derive(Default)]
@@ -66,11 +65,27 @@ pub(super) trait Select {
     /// are counted as skipped in the statistics.
     fn counts_skipped(&self, descriptor: usize) -> bool;
 
+    /// Whether the caller will end its request, so that the request can hold slots.
+    fn takes_slots(&self) -> bool;
+
     /// Learns why a rule does not apply to a descriptor.
     #[inline(always)]
     fn note_skipped(&self, _descriptor: usize, _why: Dropped) {}
 
     fn add(&self, selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>);
+}
+
+/// A request as [`Turn::run`] sees it.
+pub(super) trait Observed: Store {
+    /// Serves a check that [is observed](Check::is_observed), and has admitted the request.
+    fn observe_admitted(&self, reporter: &Reporter, finding: Finding<'_>, now: ClusterTime);
+}
+
+impl Observed for Request<'_> {
+    #[inline]
+    fn observe_admitted(&self, reporter: &Reporter, finding: Finding<'_>, now: ClusterTime) {
+        self.recorder(reporter).rule_options(finding, false, now);
+    }
 }
 
 /// Selects for each descriptor of a request, and reports those that match nothing.
@@ -86,6 +101,7 @@ struct EachDescriptor<'e, S> {
     /// Keeps the request off the fast path, because it has state from an earlier attempt or prices
     /// for single rules.
     is_rare: bool,
+    is_async: bool,
 }
 
 impl<S: SelectOne> Select for EachDescriptor<'_, S> {
@@ -96,11 +112,17 @@ impl<S: SelectOne> Select for EachDescriptor<'_, S> {
     }
 
     #[inline(always)]
+    fn takes_slots(&self) -> bool {
+        self.is_async
+    }
+
+    #[inline(always)]
     fn add(&self, selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>) {
         let request = self.request;
         selector.cost.hits = request.hits;
         for index in 0..request.descriptors.len() {
             selector.cost.descriptor = index;
+            selector.tally_skipped(self.counts_skipped(index));
             let matched = self.one.add(selector, index);
             if needs_report(matched) && self.is_first {
                 request.report_match(self.services, self.reporter, index, matched);
@@ -155,7 +177,7 @@ impl Turn<'_> {
     pub(super) fn run<R: Respond>(
         &mut self,
         respond: R,
-        store: &impl Store,
+        store: &impl Observed,
         select: &impl Select,
     ) -> Progress<R::Response> {
         let reporter = respond.reporter();
@@ -163,7 +185,6 @@ impl Turn<'_> {
         let policy = self.policy;
         let worker = &mut *self.worker;
         let stats = &worker.stats;
-        let mut weight = HitWeight::default();
         let progress = worker.batch.run(
             &policy.ruleset,
             store,
@@ -175,15 +196,27 @@ impl Turn<'_> {
                 select.note_skipped(descriptor, why);
             },
             #[inline(always)]
-            |selector| select.add(selector),
+            |selector| {
+                selector.scan = Scan::Candidates;
+                selector.means = Means {
+                    takes_slots: select.takes_slots(),
+                    company: services.owners.company(),
+                };
+                select.add(selector);
+            },
             #[inline(always)]
             |_| Turn::now(services, &mut worker.stopwatch, reporter),
             #[inline(always)]
-            |finding, now| count(services, policy, stats, &mut weight, finding, now),
+            |finding, now| {
+                count(services, policy, stats, finding, now);
+                if finding.check.is_observed() {
+                    store.observe_admitted(reporter, finding, now);
+                }
+            },
         );
         match progress {
             Progress::Admitted(summary) => {
-                end_decision(services, policy, weight);
+                end_decision(services, policy);
                 Progress::Admitted(respond.admitted(policy, &summary))
             }
             Progress::Charged(charged) => Progress::Charged(charged),
@@ -192,16 +225,14 @@ impl Turn<'_> {
     }
 }
 
-/// Follows every decision: logs any keys that a full table has evicted, and wakes gossip if the
-/// hits are urgent. There is no waker without a gossip thread.
+/// Follows every decision: logs any keys that a full table has evicted, and wakes a gossip
+/// thread that rests.
 #[inline(always)]
-pub(super) fn end_decision(services: &Services, policy: &Policy, weight: HitWeight) {
+pub(super) fn end_decision(services: &Services, policy: &Policy) {
     if let Some(counters) = &policy.ruleset.counters {
         services.warnings.report_evictions(counters);
     }
-    if let Some(waker) = services.waker() {
-        waker.report(weight);
-    }
+    services.note_request();
 }
 
 /// Counts that selection has skipped a rule.
@@ -236,14 +267,11 @@ pub(super) fn count(
     services: &Services,
     policy: &Policy,
     stats: &OwnStats,
-    weight: &mut HitWeight,
     finding: Finding<'_>,
     now: ClusterTime,
 ) {
     stats.count_admitted(policy, finding, now);
-    if services.waker().is_some() {
-        weight.include(finding.charge.hits, &finding.charge.verdict.reading);
-    }
+    services.note(finding, false);
 }
 
 impl Request<'_> {
@@ -269,6 +297,7 @@ impl Request<'_> {
                 || context
                     .as_ref()
                     .is_some_and(|context| context.prices.is_some()),
+            is_async: context.is_some(),
         };
         let progress = turn.run(reporter, self, &select);
         self.conclude_run(turn, reporter, progress, context)
@@ -283,8 +312,13 @@ impl Request<'_> {
         turn: &mut Turn<'_>,
         respond: R,
         progress: Progress<R::Response>,
-        context: Option<&mut AsyncContext<'_>>,
+        mut context: Option<&mut AsyncContext<'_>>,
     ) -> R::Response {
+        let batch = &mut turn.worker.batch;
+        if let (Some(context), false) = (&mut context, batch.slots.is_empty()) {
+            let open = context.open.get_or_insert_default();
+            open.flight.life.hold_slots(batch, respond.end());
+        }
         match progress {
             Progress::Admitted(response) => {
                 if let Some(started) = self.sampled_at {
@@ -298,7 +332,6 @@ impl Request<'_> {
     }
 
     /// Continues with a request that is denied or uncounted, or that is not `charged` yet.
-    #[cold]
     #[inline(never)]
     pub(super) fn finish<R: Respond>(
         &self,
@@ -308,17 +341,16 @@ impl Request<'_> {
         mut context: Option<&mut AsyncContext<'_>>,
     ) -> R::Response {
         let reporter = respond.reporter();
-        let weight = &mut HitWeight::default();
         let response = match charged {
             Some(charged) => {
                 if self.is_sampled() {
                     self.sample_client(&turn.worker.batch.checks, reporter);
                 }
-                self.report(turn, respond, charged, weight).response
+                self.report(turn, respond, charged).response
             }
-            None => self.finish_rare(turn, respond, context.as_deref_mut(), weight),
+            None => self.finish_rare(turn, respond, context.as_deref_mut()),
         };
-        end_decision(turn.services, turn.policy, *weight);
+        end_decision(turn.services, turn.policy);
         // Only the attempt that gives the final decision records a latency.
         let is_unfinished = context.is_some_and(|context| OpenRequest::is_unfinished(context.open));
         if let Some(started) = self.sampled_at
@@ -361,7 +393,6 @@ impl Request<'_> {
         turn: &mut Turn<'_>,
         respond: R,
         context: Option<&mut AsyncContext<'_>>,
-        weight: &mut HitWeight,
     ) -> R::Response {
         let reporter = respond.reporter();
         let services = turn.services;
@@ -400,10 +431,10 @@ impl Request<'_> {
             mut response,
             decided,
         } = match respond.reference() {
-            Some(mode) => self.decide_as_reference(turn, respond, mode, now, weight),
+            Some(mode) => self.decide_as_reference(turn, respond, mode, now),
             None => {
                 let charged = batch.charge(self, now);
-                self.report(turn, respond, charged, weight)
+                self.report(turn, respond, charged)
             }
         };
         // The life cycle needs the verdict if the request may hold something, or is charged for its
@@ -432,10 +463,9 @@ impl Request<'_> {
         turn: &Turn<'_>,
         respond: R,
         charged: Charged,
-        weight: &mut HitWeight,
     ) -> Reported<R::Response> {
         let now = charged.now();
-        let count = self.counting(turn.services, &turn.worker.stats, respond, weight, now);
+        let count = self.counting(turn.services, &turn.worker.stats, respond, now);
         let summary = turn.worker.batch.report(charged, count);
         Reported {
             response: respond.decided(self, &summary, now),
@@ -450,10 +480,9 @@ impl Request<'_> {
         respond: R,
         mode: &ReferenceMode,
         now: ClusterTime,
-        weight: &mut HitWeight,
     ) -> Reported<R::Response> {
         let worker = &mut *turn.worker;
-        let count = self.counting(turn.services, &worker.stats, respond, weight, now);
+        let count = self.counting(turn.services, &worker.stats, respond, now);
         let descriptors = self.descriptors.len();
         let summary = worker
             .batch
@@ -472,7 +501,6 @@ impl Request<'_> {
         services: &Services,
         stats: &OwnStats,
         respond: impl Respond,
-        weight: &mut HitWeight,
         now: ClusterTime,
     ) -> impl FnMut(Finding<'_>, bool) {
         let policy = self.policy;
@@ -486,9 +514,7 @@ impl Request<'_> {
             if let Some(why) = finding.charge.fail_open {
                 services.warnings.fail_open(why.into(), 1);
             }
-            if services.waker().is_some() {
-                weight.include(finding.weight(is_withheld), &finding.charge.verdict.reading);
-            }
+            services.note(finding, is_withheld);
             self.observe(respond.reporter(), finding, is_withheld, now);
             respond.note(self, finding);
         }
@@ -520,7 +546,7 @@ impl Request<'_> {
     }
 
     /// Starts the life cycle, which may park the request.
-    #[cold]
+    #[inline(never)]
     fn begin(
         &self,
         services: &Services,
@@ -540,7 +566,7 @@ impl Request<'_> {
     }
 
     /// Passes the verdict to the life cycle, which keeps what an admitted request holds.
-    #[cold]
+    #[inline(never)]
     fn conclude(&self, batch: &mut Batch, open: &mut OpenRequest, decided: Decided) {
         warn_if_slot_is_skipped(batch, &self.policy.ruleset.rules);
         open.flight.conclude(batch, self, decided);

@@ -6,7 +6,6 @@
 
 use std::time::Instant;
 
-use gabion_driver::HitWeight;
 use gabion_table::RawMem;
 use gabion_table::denied::DeniedKeys;
 
@@ -98,9 +97,6 @@ impl Inner {
         let generation = ruleset.generation(sole.rule);
         let check = worker.batch.sole_check(ruleset, sole, generation, value)?;
         table.prefetch_key(check.index, check.key); // while the clock is read
-        // The weight is the share of the key's remaining quota that this hit takes. By that,
-        // `end_decision` decides whether to wake the gossip thread.
-        let mut weight = HitWeight::default();
         let progress = worker.batch.run_sole(
             &OneEntry { ruleset, entry },
             table,
@@ -109,11 +105,11 @@ impl Inner {
             #[inline(always)]
             || Turn::now(services, &mut worker.stopwatch, &self.reporter),
             #[inline(always)]
-            |finding, now| count(services, policy, &worker.stats, &mut weight, finding, now),
+            |finding, now| count(services, policy, &worker.stats, finding, now),
         );
         Some(match progress {
             Progress::Admitted(shown) => {
-                end_decision(services, policy, weight);
+                end_decision(services, policy);
                 let enforced = Some((sole.rule, shown));
                 Progress::Admitted(Decision::admitted(policy, &self.reporter.labels, enforced))
             }

@@ -15,7 +15,8 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, Guard};
-use gabion_driver::{ClusterClock, HitWaker, HitWeight};
+use gabion_driver::{ClusterClock, HitWaker};
+use gabion_pipeline::Finding;
 use gabion_support::sync::lock;
 
 use super::warnings::Warnings;
@@ -44,9 +45,21 @@ pub struct Services {
 }
 
 impl Services {
-    #[inline]
-    pub(crate) fn waker(&self) -> Option<&HitWaker> {
-        self.waker.get().map(Arc::as_ref)
+    /// Wakes the gossip thread if peers must learn of a finding soon. There is no waker without that
+    /// thread.
+    #[inline(always)]
+    pub(crate) fn note(&self, finding: Finding<'_>, denied: bool) {
+        if let Some(waker) = self.waker.get() {
+            waker.note(finding, denied);
+        }
+    }
+
+    /// Wakes the gossip thread if it rests. Call it after a request's findings.
+    #[inline(always)]
+    pub(crate) fn note_request(&self) {
+        if let Some(waker) = self.waker.get() {
+            waker.note_request();
+        }
     }
 }
 
@@ -114,18 +127,14 @@ impl<P> Engine<P> {
         Arc::clone(&self.active.load().policy)
     }
 
-    /// Runs one decision under one policy. The decision adds its hits to the `HitWeight`, and
-    /// gossip is woken afterwards if they took enough of a key's quota that peers must learn of
-    /// them soon.
+    /// Runs one decision under one policy. The decision must pass its findings to
+    /// [`Services::note`].
     #[inline(always)]
-    pub fn decide<T>(&self, decide: impl FnOnce(&P, &mut HitWeight) -> T) -> T {
+    pub(crate) fn decide<T>(&self, decide: impl FnOnce(&P) -> T) -> T {
         let entered = self.enter();
-        let mut weight = HitWeight::default();
-        let result = decide(entered.policy(), &mut weight);
+        let result = decide(entered.policy());
         drop(entered);
-        if let Some(waker) = self.waker() {
-            waker.report(weight);
-        }
+        self.note_request();
         result
     }
 
@@ -209,11 +218,11 @@ mod tests {
         let clock = Arc::new(ClusterClock::from_wall_clock());
         let engine = Engine::new(Arc::new(1), clock, Warnings::silent());
         let races = || engine.warnings.tally.of_cause(Cause::ReloadRace);
-        engine.decide(|_, _| engine.replace(2, Some(|| {})));
+        engine.decide(|_| engine.replace(2, Some(|| {})));
         assert_eq!(races(), 1);
         engine.replace(3, Some(|| {}));
         assert_eq!((races(), *engine.policy()), (1, 3), "no decision ran");
-        engine.decide(|_, _| {
+        engine.decide(|_| {
             engine.replace(4, None::<fn()>);
             engine.replace(5, Some(|| {}));
         });

@@ -26,7 +26,7 @@ impl<P: Policy> Engine<P> {
         flight: &mut Flight,
         step: impl FnOnce(&mut Lifecycle, &P, &mut Charging<'_>),
     ) {
-        self.decide(|policy, weight| {
+        self.decide(|policy| {
             // Most requests only free a slot, and reading the clock would double that work.
             let charges = flight.life.awaits_status() || flight.life.awaits_cost();
             let now = if charges {
@@ -46,7 +46,7 @@ impl<P: Policy> Engine<P> {
                 if let Some(why) = finding.charge.fail_open {
                     self.warnings.fail_open(why.into(), 1);
                 }
-                weight.include(finding.weight(false), &finding.charge.verdict.reading);
+                self.note(finding, false);
                 if finding.check.notifies {
                     policy.ruleset().notify(finding, now);
                 }

@@ -16,6 +16,7 @@ use gabion_pipeline::former_keys::Stored;
 use gabion_pipeline::lifecycle::{Catalog, Host};
 use gabion_rule::Key;
 use gabion_rule::policy::FlagSpec;
+use gabion_rule::program::FormerKey;
 use gabion_rule::queue::Tenant;
 use gabion_rule::{
     ClusterTime, FlagIdx, KeyHasher, OverrideUnit, RuleError, RuleIdx, RuleTable, Share,
@@ -187,10 +188,8 @@ impl Rules for Ruleset {
         self.switches.flag(flag)
     }
 
-    fn keeps_former_key(&self, rule: RuleIdx, former: Key, key: Key) -> bool {
-        let Some(table) = self.counters.as_deref() else {
-            return false;
-        };
+    fn kept_key(&self, rule: RuleIdx, key: Key, former: FormerKey<'_>) -> Option<Key> {
+        let table = self.counters.as_deref()?;
         let stored = Stored {
             rules: &self.rules,
             rule,
@@ -198,7 +197,7 @@ impl Rules for Ruleset {
             table,
             index: rule,
         };
-        stored.keeps(former, key, || self.clock.now())
+        stored.kept_key(key, former, || self.clock.now())
     }
 
     fn report_invalid_limit(&self, rule: RuleIdx, error: &RuleError) {

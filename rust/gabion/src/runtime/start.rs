@@ -199,6 +199,9 @@ impl<P: Policy> Runtime<P> {
             was_ready: false.into(),
             draining: false.into(),
         };
+        if is_alone {
+            runtime.engine.owners.note_alone();
+        }
         runtime.share_counters();
         let mut installed = lock(&runtime.installed);
         if let (Some(cluster), Some(counters)) = (setup.cluster, counters) {

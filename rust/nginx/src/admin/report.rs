@@ -190,7 +190,10 @@ impl View<'_> {
             return Value::Null;
         };
         let lead = self.lead();
-        let posted = lead.map_or(Err("there is no rule"), |zone| zone.posted(true));
+        let posted = lead.map_or(Err("there is no rule"), |zone| {
+            zone.note_status_read(self.now_mono);
+            zone.posted(true)
+        });
         let mut state = posted.unwrap_or_else(|why| json!({ "state": why }));
         let (pid, takeovers) = lead.map(|zone| zone.leader()).unwrap_or_default();
         // A monotonic time means nothing to the reader, so the status's age replaces it.

@@ -105,6 +105,7 @@ pub(super) extern "C" fn handler(r: Request<'_>) -> ngx_int_t {
 /// subrequest is never delayed here: it goes straight to `read_as`.
 fn serve(r: Request<'_>, endpoint: &Endpoint) -> Option<ngx_int_t> {
     let ready = r.ready()?;
+    super::upkeep::count_exclusions(ready);
     let site = ready.site();
     let mut request = translate(r);
     // The API asks for confirmation before an operator bans their own address.

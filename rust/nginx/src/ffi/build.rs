@@ -406,9 +406,10 @@ impl Draft {
 
     /// The size of each part of the memory for slots, which requests hold under concurrency limits
     /// and reservations. A reload keeps the parts `before`, and may add one. An exact rule that is
-    /// charged after the response (`holds_grants`) needs this memory too.
+    /// charged after the response (`holds_grants`) needs this memory too, and so does a queue.
     fn slot_bytes(&self, catalog: &Catalog, before: &[u64]) -> Vec<u64> {
-        if !catalog.table.any_holds() && !self.settings.exact.holds_grants {
+        let table = &catalog.table;
+        if !table.any_holds() && !table.any_queues() && !self.settings.exact.holds_grants {
             // Old workers may still hold slots of a rule that a later reload restores.
             return before.to_vec();
         }

@@ -99,6 +99,11 @@ impl<'r, R: Subject<'r>> RequestContext for Context<'r, R> {
         super::upkeep::present(self.ready, counter_name, source)
     }
 
+    fn is_replaced(&self) -> bool {
+        let zone = self.ready.first_zone();
+        zone.is_some_and(|zone| zone.generation() != self.ready.generation.get())
+    }
+
     fn is_first_evaluation(&self) -> bool {
         self.is_first
     }

@@ -102,6 +102,10 @@ pub(super) struct Flight<'r> {
 }
 
 impl Flight<'_> {
+    pub(super) fn is_over(&self) -> bool {
+        self.ticketed.borrow().life.is_over()
+    }
+
     /// Runs a step of the life cycle.
     pub(super) fn step(&self, step: impl FnOnce(&mut Lifecycle)) {
         let mut ticketed = self.ticketed.borrow_mut();
@@ -112,12 +116,14 @@ impl Flight<'_> {
 
 impl Drop for Flight<'_> {
     fn drop(&mut self) {
-        let slots = self.slots.map(|zone| zone as _);
-        self.ticketed.get_mut().life.abandon(slots);
+        let life = &mut self.ticketed.get_mut().life;
+        if !life.is_over() {
+            life.abandon(self.slots.map(|zone| zone as _));
+        }
     }
 }
 
-/// A slot that [`Batch::take_if_free`] has taken.
+/// A slot that was free when the request came.
 ///
 /// That short path needs no life cycle. Dropping this releases the slot.
 struct Taken<'r> {
@@ -388,7 +394,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             link: Link::default(),
         };
         flight.step(|life| life.conclude(batch, host, decided));
-        if flight.ticketed.borrow().life.is_over() {
+        if flight.is_over() {
             return;
         }
         let Some(flight) = self.r.pool().keep_flight(flight) else {

@@ -7,7 +7,7 @@ use std::io;
 use std::ptr::{self, NonNull};
 
 use gabion_driver::Bell;
-use gabion_pipeline::idle::Idle;
+use gabion_pipeline::idle::Traffic;
 use gabion_table::RawMem;
 
 use crate::leader::gossip::BELL;
@@ -37,9 +37,9 @@ pub(super) fn open_bell() -> io::Result<()> {
     if BELL.get().is_some() {
         return Ok(());
     }
-    let page = map(size_of::<Idle>())?;
-    // SAFETY: the page is never unmapped, and is zeroed, which is a valid `Idle` of atomics.
-    let bell = Bell::new(unsafe { page.cast::<Idle>().as_ref() })?;
+    let page = map(size_of::<Traffic>())?;
+    // SAFETY: the page is never unmapped, and is zeroed, which is a valid `Traffic` of atomics.
+    let bell = Bell::new(unsafe { page.cast::<Traffic>().as_ref() })?;
     BELL.get_or_init(|| bell);
     Ok(())
 }

@@ -4,9 +4,6 @@
 //! A request that failed before any upstream or other content received it is *unserved*. It has
 //! used nothing, so it does not pay its estimate.
 
-use std::fmt::Write as _;
-
-use arrayvec::ArrayString;
 use gabion::http_request::{CLIENT_CLOSED, outcome, outcome_in_trailers};
 use gabion_rule::cost;
 use ngx::ffi::ngx_int_t;
@@ -20,11 +17,9 @@ use super::subject::Subject;
 use crate::request::evaluate::{RequestContext as _, State, Upstreams, Variable};
 use crate::request::reported::{Answer, Reception, Upstream};
 
-/// A status as the three digits that rules match.
-fn text(status: u16) -> ArrayString<5> {
-    let mut text = ArrayString::new();
-    let _ = write!(text, "{status:03}");
-    text
+/// A status as the three digits that rules match. nginx has none above 999.
+fn text(status: u16) -> [u8; 3] {
+    [status / 100, status / 10, status].map(|part| b"0123456789"[usize::from(part % 10)])
 }
 
 /// Whether `$upstream_bytes_sent`, which has a number for each attempt, shows any byte sent.
@@ -86,6 +81,9 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
 
     /// Charges by `status` what is still open, settles the reservations, and frees the slots.
     fn finish(&self, status: &[u8]) {
+        if self.r.pool().flights().all(Flight::is_over) {
+            return;
+        }
         let has_no_upstream = self.is_unserved();
         let has_only_page = self.r.has_got_only_error_page();
         for (flight, evaluator) in self.r.pool().flights().zip(self.evaluators()) {
@@ -140,7 +138,7 @@ impl Context<'_> {
             };
             flight.step(|life| {
                 if let Some(status) = status {
-                    evaluator.respond(life, text(status).as_bytes(), upstreams);
+                    evaluator.respond(life, &text(status), upstreams);
                 }
                 if is_served {
                     evaluator.finish(life, false, upstreams);
@@ -239,7 +237,7 @@ pub(super) fn on_head(r: Request<'_>) {
                 earlier: &flight.reported.borrow(),
                 current: r.upstream(),
             };
-            flight.step(|life| evaluator.respond(life, text(status).as_bytes(), upstreams));
+            flight.step(|life| evaluator.respond(life, &text(status), upstreams));
         }
     });
 }
@@ -253,7 +251,7 @@ pub(super) fn on_end(r: Request<'_>) -> ngx_int_t {
         let status = context
             .status_in_head()
             .unwrap_or_else(|| context.status_in_trailers());
-        context.finish(text(status).as_bytes());
+        context.finish(&text(status));
     })
 }
 

@@ -152,6 +152,7 @@ pub(super) extern "C" fn exit_process(cycle: Cycle<'_>) {
         if let Some(ready) = ready {
             // A fast stop ends no request, so the open ones are charged and their slots freed here.
             unsettled::charge_all();
+            upkeep::count_exclusions(ready);
             upkeep::release_own(ready);
         }
         relay::send_backlog();

@@ -10,10 +10,10 @@ use super::context::Context;
 use super::log::LineThrottle;
 use super::subject::Subject;
 use super::{code, log};
-use crate::config::catalog::Bound;
 use crate::request::answer::{Answer, InHeaders, Status};
 use crate::request::evaluate::{Delay, Sent};
 use crate::request::lines::shown_fields;
+use gabion_rule::LogLine;
 
 /// Added to the log line of a rejection if the cluster's limit had room, but this member had used
 /// the share of it that pacing allows.
@@ -189,10 +189,20 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         let wait_s = gabion_admit::retry_after_seconds(shown.denied_for_ns.unwrap_or(0));
         let name = &bound.rule.name;
         let limit = self.full_limit(*rule, shown);
-        let what = self.describe_request(answer, bound);
         let on = if shown.is_on_share() { ON_SHARE } else { "" };
-        let text = format!("{what}{how}, rule \"{name}\", limit {limit}{on}, retry in {wait_s} s");
-        self.line(level, &text, event);
+        let why = format_args!("{how}, rule \"{name}\", limit {limit}{on}, retry in {wait_s} s");
+        match &bound.rule.log {
+            Some(line) => self.line(
+                level,
+                &format!("{}{why}", self.describe(*rule, line)),
+                event,
+            ),
+            // This line has no text of the client's, and so needs no escaping.
+            None => self.write(
+                level,
+                format_args!("gabion: {}{why} event={event}", R::LIMITING),
+            ),
+        }
     }
 
     /// The rule's limit in 64 bits. `shown` has only 32, so the state keeps a larger one.
@@ -203,13 +213,9 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         }
     }
 
-    /// The start of a rejection's log line: the message and the attributes in the rule's `log`, or
-    /// else nginx's usual words.
+    /// The start of a rejection's log line: the message and the attributes in the rule's `log`.
     // spec: pol-21
-    fn describe_request(&self, answer: &Answer, bound: &Bound) -> String {
-        let (Some(line), Some((rule, _))) = (&bound.rule.log, answer.shown) else {
-            return R::LIMITING.to_owned();
-        };
+    fn describe(&self, rule: u16, line: &LogLine) -> String {
         let message = line.message.as_deref().unwrap_or(R::LIMITING);
         let mut text = message.to_owned();
         if let Some(evaluator) = self.evaluator() {

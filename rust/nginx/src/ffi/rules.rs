@@ -4,14 +4,13 @@
 //! decision allocates nothing on the heap.
 //!
 //! There are three paths, from fastest to most general. A location's only rule needs no selection
-//! ([`Context::apply_sole_rule`]). Several rules that only count are selected and charged in one
+//! ([`Context::apply_sole_rule`]). Rules that need no life cycle are selected and charged in one
 //! pass ([`Context::decide`]). A request that is denied, delayed, queued or redirected leaves
 //! either path for [`Context::finish_rules`], which is kept out of line.
 
 use std::hint::cold_path;
 
 use gabion::Families;
-use gabion_pipeline::Check;
 use ngx::ffi::ngx_int_t;
 
 use super::conf::Limits;
@@ -47,6 +46,8 @@ impl Limits {
             is_plain: self.is_plain,
             has_costs: self.has_costs,
             flight: (self.has_flight && pass != Pass::Overdrafts).then_some(stage),
+            takes_slots: false,
+            has_met_domain: false,
             pass,
         }
     }
@@ -65,6 +66,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         act: Act<'r, R>,
     ) -> ngx_int_t {
         let mut scope = limits.scope(stage, pass);
+        scope.takes_slots = !self.ready.undoes_rejections;
         let unreplaced;
         // The request has been here before, or comes from another location. Rules that it has met,
         // or that the other location has overridden, do not apply again.
@@ -73,6 +75,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             let origins = &self.loc.origins;
             unreplaced = state.unreplaced_rules(stage, origins, &limits.rules);
             scope.rules = &unreplaced;
+            scope.has_met_domain = state.has_met_domain(stage, origins);
             let has_domain = limits.domain.is_some() && !state.has_replaced_domain(stage, origins);
             if !has_domain {
                 scope.program = None;
@@ -86,6 +89,9 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         };
         let mut scratch = self.ready.scratch.borrow_mut();
         let result = evaluator.run_rules(&scope, earlier.is_some(), &mut scratch);
+        if !scratch.batch.slots.is_empty() {
+            self.hold_slots(&mut scratch.batch);
+        }
         let answer = match result {
             Ok(answer) => answer,
             Err(unfinished) => {
@@ -93,14 +99,16 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
                 return self.finish_rules(&evaluator, stage, &scope, earlier, unfinished, act);
             }
         };
-        let kept = self.remember_all(stage, answer, None, None, &[], &mut scratch);
+        let kept = self.remember_all(stage, Evaluation::new(answer, None), &mut scratch);
         // Sending a response calls back into the module, which may borrow the buffers again.
         drop(scratch);
-        kept.map_or(code::DECLINED, |kept| act(self, kept, &kept.shown, None))
+        kept.map_or(code::DECLINED, |kept| {
+            let in_headers = if kept.in_headers { &kept.shown } else { &None };
+            act(self, kept, in_headers, None)
+        })
     }
 
     /// Continues with a request that its rules have not admitted at once.
-    #[cold]
     #[inline(never)]
     fn finish_rules(
         &self,
@@ -127,10 +135,14 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         if self.ready.has_delays && decided.answer.status != Status::Rejected {
             delay = evaluator.delay(&scratch);
         }
-        let previous = earlier.and_then(|state| state.latest(stage));
-        // These are the checks whose limit may exceed 32 bits, which headers must show in full.
-        let wide = self.r.pool().copy(scratch.wide()).unwrap_or_default();
-        let kept = self.remember_all(stage, decided.answer, delay, previous, wide, &mut scratch);
+        let evaluation = Evaluation {
+            // These are the checks whose limit may exceed 32 bits, which headers must show in full.
+            wide: self.r.pool().copy(scratch.wide()).unwrap_or_default(),
+            is_whole: scope.pass == Pass::Whole,
+            previous: earlier.and_then(|state| state.latest(stage)),
+            ..Evaluation::new(decided.answer, delay)
+        };
+        let kept = self.remember_all(stage, evaluation, &mut scratch);
         if decided.answer.status == Status::Rejected
             && let Some((_, shown)) = &mut decided.in_headers
         {
@@ -153,10 +165,7 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
     fn remember_all(
         &self,
         stage: Stage,
-        answer: Answer,
-        delay: Option<Delay>,
-        previous: Option<&'r Evaluation<'r>>,
-        wide: &'r [Check],
+        evaluation: Evaluation<'r>,
         scratch: &mut Scratch,
     ) -> Option<&'r Answer> {
         let origins = &self.loc.origins;
@@ -171,20 +180,17 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             self.report_internal_error();
             return None;
         };
+        let is_rejected = evaluation.answer.status == Status::Rejected;
         let evaluation = Evaluation {
-            answer,
-            delay,
             // The stage stays open, since the target of a redirect may have further rules.
             is_final: false,
-            wide,
             outcomes,
-            counted: &[],
             origins: Some(origins),
             charged_by,
-            previous,
+            ..evaluation
         };
         let kept = self.remember(stage, evaluation);
-        if self.ready.undoes_rejections && answer.status != Status::Rejected {
+        if self.ready.undoes_rejections && !is_rejected {
             self.keep_refundable(&scratch.batch);
         }
         kept

@@ -2,6 +2,7 @@
 //! spec: slt-10, slt-14, que-8
 //!
 //! - It releases the slots of workers that have crashed.
+//! - It adds the requests that an index has kept from a rule to that rule's statistics.
 //! - It counts the hits that older workers have [relayed](crate::reload::relay) since a reload, or
 //!   sends its own backlog of such hits.
 //! - It has its queued requests (waiters) follow changes. A worker notices a reload, or a change
@@ -15,6 +16,7 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
 use gabion_pipeline::lifecycle::Present;
+use gabion_pipeline::stats::Counter;
 use gabion_rule::lists;
 use gabion_table::denied::DeniedKeys;
 use ngx::ffi::ngx_event_t;
@@ -69,8 +71,25 @@ pub(super) fn start(cycle: Cycle<'_>, ready: &Ready) {
     // A cancelable timer does not keep an exiting worker alive.
     timer.edit(|event| event.set_cancelable(1));
     let relays = ready.mapped_zones().any(|zone| zone.is_retired());
-    if (ready.slots.get().is_some() || ready.collects_charges || relays) && !timer.is_armed() {
+    let has_work = ready.slots.get().is_some() || ready.catalog.table.tallies_exclusions();
+    if (has_work || ready.collects_charges || relays) && !timer.is_armed() {
         timer.arm(SLOT_REAP_MS);
+    }
+}
+
+/// Counts the rules that this worker's requests have skipped without evaluating them.
+pub(super) fn count_exclusions(ready: &Ready) {
+    let catalog = &ready.catalog;
+    if !catalog.table.tallies_exclusions() {
+        return;
+    }
+    for (rule, bound) in (0..=u16::MAX).zip(&catalog.rules) {
+        let requests = catalog.table.take_exclusions(rule);
+        let zone = ready.zones.get(bound.zone).and_then(|zone| zone.get());
+        let add = zone.and_then(|zone| zone.counters(worker(), bound.index.into()));
+        if let (Some(add), 1..) = (add, requests) {
+            add(Counter::OnlyIf, requests);
+        }
     }
 }
 
@@ -252,6 +271,7 @@ extern "C" fn on_timer(_: Event<'_>) {
     start(cycle, ready);
     caught((), || {
         relay::send_backlog();
+        count_exclusions(ready);
         collect(ready);
         if ready.catalog.table.any_queues() {
             recall_waiters(ready);

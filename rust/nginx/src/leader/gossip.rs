@@ -33,7 +33,7 @@ use crate::leader::exact::server::{self, Server};
 use crate::leader::health::hosting;
 use crate::leader::lease::tick_of;
 use crate::leader::state;
-use crate::limits::{LEASE_LOOK_MS, LEAVE_PATIENCE_MS, POST_EVERY_MS, RETRY_AFTER_FAILURE_MS};
+use crate::limits::{LEASE_LOOK_MS, LEAVE_PATIENCE_MS, READERS_STAY_MS, RETRY_AFTER_FAILURE_MS};
 use crate::memory::commands::{Names, standing};
 use crate::memory::zone::Zone;
 
@@ -50,6 +50,15 @@ pub(crate) static BELL: OnceLock<Bell> = OnceLock::new();
 pub(crate) fn note_request() {
     if let Some(bell) = BELL.get() {
         bell.note_request();
+    }
+}
+
+/// Wakes the leader's driver if peers must learn of a finding soon. spec: pmp-8
+#[cfg(feature = "ngx-module")]
+#[inline(always)]
+pub(crate) fn note(finding: gabion_pipeline::Finding<'_>, denied: bool) {
+    if let Some(bell) = BELL.get() {
+        bell.note(finding, denied);
     }
 }
 
@@ -121,6 +130,8 @@ struct Running<M: Mem> {
     inherited_peers: bool,
     /// When the last published snapshot was taken. `ZERO` before the first.
     posted_at: Monotonic,
+    /// Whether the driver had caught up when that snapshot was published.
+    is_settled: bool,
 }
 
 impl<M: Mem + Send + Sync + 'static> Leader<M> {
@@ -176,7 +187,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             }
             if let Some(running) = &mut running {
                 publish_status(lead, running);
-                let snapshot = running.driver.poll_snapshot();
+                let snapshot = running.driver.latest_snapshot();
                 // The configured port is taken, and the driver uses another. That is expected only
                 // during a binary upgrade, so the driver is told whether one is still going on.
                 if snapshot.fallback_for.is_some() {
@@ -331,24 +342,31 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             duty,
             inherited_peers,
             posted_at: Monotonic::ZERO,
+            is_settled: false,
         })
     }
 }
 
-/// Publishes the driver's latest snapshot, at most every [`POST_EVERY_MS`].
+/// Publishes the driver's latest snapshot if it is new. The driver takes one about every second, and
+/// is asked for fresher ones only while it catches up or somebody reads them.
 fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running<M>) {
-    let snapshot = running.driver.poll_snapshot();
-    let due = running.posted_at + POST_EVERY_MS * 1_000_000;
+    let is_read = monotonic_now() < lead.status_read_at() + READERS_STAY_MS * 1_000_000;
+    let snapshot = if is_read || !running.is_settled {
+        running.driver.poll_snapshot()
+    } else {
+        running.driver.latest_snapshot()
+    };
     // The next driver starts with the published peers, so an empty list must not replace them.
     if running.inherited_peers && snapshot.stats.peer_sets == 0 {
         return;
     }
-    if running.posted_at != Monotonic::ZERO && snapshot.taken_at < due {
+    if running.posted_at != Monotonic::ZERO && snapshot.taken_at == running.posted_at {
         return;
     }
+    running.is_settled = running.driver.is_caught_up();
     running.posted_at = snapshot.taken_at;
     // Readiness is kept in shared memory, so a new driver does not make the instance unready.
-    let is_ready = lead.is_caught_up() || running.driver.is_caught_up();
+    let is_ready = lead.is_caught_up() || running.is_settled;
     // `post` calls this with ever fewer peers and bounds until the text fits. With 0, all that is
     // optional is left out.
     lead.post(|max| {

@@ -68,6 +68,8 @@ const AT_NEXT_REPORT: usize = 18;
 const AT_SHARDS: usize = 19;
 /// The incarnation that has caught up with its peers.
 const AT_READY: usize = 21;
+/// When the status was last read, in monotonic nanoseconds.
+const AT_STATUS_READ: usize = 22;
 /// One counter for each [`Cause`].
 const AT_CAUSES: usize = 24; // to 43
 /// The zone's requests as of the last save of the state file by a leaving worker.

@@ -187,6 +187,7 @@ impl Sink {
             if let Some(add) = zone.counters(self.worker, check.index.into()) {
                 finding.count(denied, add);
             }
+            crate::leader::gossip::note(finding, denied);
             // A relayed charge can cross a rule's `notify` threshold like any other.
             if check.notifies
                 && let Some(events) = crate::memory::events::get()

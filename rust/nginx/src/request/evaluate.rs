@@ -17,7 +17,7 @@ use gabion_pipeline::lifecycle::{self, Catalog as _};
 use gabion_pipeline::stats::{Cause, Counter};
 use gabion_pipeline::{Batch, Check, Finding, Location, Rules, Store};
 use gabion_rule::in_flight::Part;
-use gabion_rule::program::Program;
+use gabion_rule::program::{FormerKey, Program};
 use gabion_rule::queue::Tenant;
 use gabion_rule::{ClusterTime, Monotonic, cost};
 use gabion_rule::{FlagIdx, Key, KeyHasher, Matching, RuleIdx, RuleTable, Share};
@@ -114,6 +114,8 @@ pub(crate) trait RequestContext {
     /// keeps its rule and limit. `source` says where its limit comes from. See
     /// [`lifecycle::Host::present`].
     fn present(&self, counter_name: u64, source: &Source<'_>) -> Option<lifecycle::Present>;
+    /// Whether a reload has replaced this worker, under a configuration with queues.
+    fn is_replaced(&self) -> bool;
     /// Whether no location or stage has seen the request yet.
     fn is_first_evaluation(&self) -> bool;
     /// Begins a life cycle, and returns whether the batch can be decided. Otherwise the request is
@@ -153,6 +155,11 @@ pub(crate) struct Scope<'a> {
     /// The stage, if the request needs a life cycle: some rule may make it wait, holds a slot or a
     /// reservation, or is charged after the response.
     pub(crate) flight: Option<Stage>,
+    /// Whether a free slot can be taken without a life cycle. It needs one if it must be given back
+    /// as soon as another limiter rejects the request.
+    pub(crate) takes_slots: bool,
+    /// Whether an earlier location has counted the rules of this domain that the request skips.
+    pub(crate) has_met_domain: bool,
     pub(crate) pass: Pass,
 }
 
@@ -273,11 +280,9 @@ impl<R: RequestContext> Rules for Evaluator<'_, R> {
         self.catalog.locate(rule)
     }
 
-    fn keeps_former_key(&self, rule: RuleIdx, former: Key, key: Key) -> bool {
+    fn kept_key(&self, rule: RuleIdx, key: Key, former: FormerKey<'_>) -> Option<Key> {
         let Location { zone, index } = self.locate(rule);
-        let Some(zone) = self.zone(zone) else {
-            return false;
-        };
+        let zone = self.zone(zone)?;
         let stored = Stored {
             rules: &self.catalog.table,
             rule,
@@ -285,7 +290,7 @@ impl<R: RequestContext> Rules for Evaluator<'_, R> {
             table: &zone.table,
             index,
         };
-        stored.keeps(former, key, || self.zone_time(zone))
+        stored.kept_key(key, former, || self.zone_time(zone))
     }
 
     fn report_invalid_limit(&self, rule: RuleIdx, error: &gabion_rule::RuleError) {
@@ -313,6 +318,7 @@ impl<R: RequestContext> Store for Evaluator<'_, R> {
         self.request.is_shared(check.rule)
     }
 
+    #[inline]
     fn ban(&self, check: &Check) -> Option<Ban> {
         Ban::of(self, check)
     }
@@ -412,6 +418,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
     /// verdict on the whole request.
     #[inline(always)]
     fn count(&self, zone: &Zone<RawMem>, finding: Finding<'_>, denied: bool, denial: Counter) {
+        crate::leader::gossip::note(finding, denied);
         if let Some(add) = zone.counters(self.worker, finding.check.index.into()) {
             finding.count(denied, |c, n| {
                 add(if c == Counter::Denied { denial } else { c }, n)

@@ -325,6 +325,21 @@ impl Node {
         self.cx.outbox.is_empty()
     }
 
+    /// How long the driver may doze, which leaves hits that need no haste in the table.
+    pub fn doze_ns(&self) -> u64 {
+        self.cx.doze_ns()
+    }
+
+    /// Notes the end of a doze. The hits that follow count as that much older.
+    pub fn dozed_until(&mut self, until: Monotonic) {
+        self.cx.dozed_until = Some(until);
+    }
+
+    /// The smallest error budget of any limiter.
+    pub fn least_error_budget_ppm(&self) -> u32 {
+        self.cx.limiters.least_error_budget_ppm()
+    }
+
     /// Notes that the driver is not needed before `until`, so its absence is no stall, which would
     /// raise the reported bound.
     pub fn rested_until(&mut self, until: Monotonic) {

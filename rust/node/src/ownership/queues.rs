@@ -364,6 +364,9 @@ impl Queuer<'_, '_> {
 
     /// Ends a request's wait in its line, and moves it on to its next queue.
     fn give_turn(&mut self, ticket: u64, turn: Turn) {
+        if let Some(waiter) = self.queues.waiters.get(&ticket) {
+            self.queues.marks.hold_served(ticket, waiter.need());
+        }
         if let Some(mut waiter) = self.take(ticket) {
             waiter.need_mut().turn = Some(turn);
             self.proceed(waiter);
@@ -405,6 +408,7 @@ impl Queuer<'_, '_> {
     pub(super) fn leave(&mut self, ticket: u64) {
         // A recalled request's old claims end when it comes back, and the last one ends the recall.
         self.queues.note_return(ticket, self.step.times.mono);
+        self.queues.marks.release_served(ticket);
         if let Some(mut waiter) = self.take(ticket) {
             self.withdraw_all(&mut waiter);
         }

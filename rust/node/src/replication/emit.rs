@@ -245,8 +245,10 @@ impl Replication {
             // The margin covers the network delay, and a sleep of both members' drivers.
             let early_ns = COLD_EARLY_NS.min(cx.t.heartbeat_ns / 4);
             if self.emit.cold.is_empty() {
-                self.emit.cold_since = now;
-                self.emit.flush_at = now + cx.t.heartbeat_ns - early_ns;
+                // Any of the rows that join this one may have waited for a doze to end.
+                let since = now.saturating_sub(cx.dozed_ns(now.saturating_sub(cx.doze_ns())));
+                self.emit.cold_since = since;
+                self.emit.flush_at = since + cx.t.heartbeat_ns - early_ns;
             }
             self.emit.cold.push(id);
             if self.emit.cold.len() > cx.t.cold_queue_rows.min(FLUSH_ROWS) {

@@ -193,9 +193,13 @@ impl Lifecycle {
         if !self.pending.iter().any(|pending| pending.holds == holds) {
             return;
         }
+        let is_due = |pending: &Pending| pending.holds == holds && !pending.is_waived;
+        if self.claims.is_empty() && !self.pending.iter().any(is_due) {
+            return self.pending.retain(|pending| pending.holds != holds);
+        }
         let mut batch = Batch::default();
         for (position, pending) in self.pending.iter().enumerate() {
-            if pending.holds != holds || pending.is_waived {
+            if !is_due(pending) {
                 continue;
             }
             // The charge is dropped if a reload has removed its rule.

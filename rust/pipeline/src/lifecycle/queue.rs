@@ -3,14 +3,14 @@
 use gabion_admit::exact::{Claim, Hold, Ruling};
 use gabion_admit::queue::{Exit, Place, complement, mark_id};
 use gabion_rule::queue::Queue;
-use gabion_rule::{Holds, Mode, RuleIdx};
+use gabion_rule::{Holds, Key, Mode, RuleIdx};
 use gabion_table::denied::DeniedKeys;
 use gabion_table::in_flight::{Refusal, Slots};
 use smallvec::SmallVec;
 
 use super::{Catalog as _, Host, Present, quota};
 use crate::own_limit::Standing;
-use crate::{Batch, Check};
+use crate::{Batch, Check, Store};
 
 /// What became of a request that found no free slot or quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -175,17 +175,27 @@ pub(super) fn place_of(check: &Check, host: &impl Host) -> Option<Place> {
     })
 }
 
-/// The claim for a check's slot. A rule that is not replicated has no owner, so its own member
-/// judges the claim (`Hold::Confirm`), under the complement of the key to keep it apart from the
-/// slots of peers.
-pub(super) fn claim_of(check: &Check, host: &impl Host) -> Claim {
-    let (key, hold) = if host.is_shared(check) {
-        (check.key, Hold::Slot)
+/// The key of a check's queue. For the slots of a rule that is not replicated, it is the complement
+/// of the check's key, to keep them apart from the slots of peers.
+#[inline]
+pub(crate) fn queue_key(check: &Check, store: &impl Store) -> Key {
+    if check.meter.holds == Holds::Slot && !store.is_shared(check) {
+        complement(check.key)
     } else {
-        (complement(check.key), Hold::Confirm)
+        check.key
+    }
+}
+
+/// The claim for a check's slot. A rule that is not replicated has no owner, so its own member
+/// judges the claim (`Hold::Confirm`).
+pub(super) fn claim_of(check: &Check, host: &impl Host) -> Claim {
+    let hold = if host.is_shared(check) {
+        Hold::Slot
+    } else {
+        Hold::Confirm
     };
     Claim {
-        counter: (check.meter.name, key),
+        counter: (check.meter.name, queue_key(check, host)),
         hits: check.weight(),
         limit: check.limit_in_units(),
         hold,
@@ -266,7 +276,7 @@ fn room_for(check: &Check, table: &dyn Slots, host: &impl Host, rivals: Rivals) 
     if check.is_exact {
         return None;
     }
-    let (_, key) = claim_of(check, host).counter;
+    let key = queue_key(check, host);
     // A member with waiters for the key publishes a *mark*, a pseudo-slot under an id of its own,
     // so that new requests do not overtake them. spec: que-3
     let has_waiters = table.read(mark_id(key)).remote > 0;

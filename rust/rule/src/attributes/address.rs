@@ -10,13 +10,11 @@
 //! address's last group.
 // defines: attr-2
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use crate::network::Prefixes;
 
-/// The longest valid input: an uncompressed IPv6 address that ends in dotted IPv4.
-const MAX_ADDRESS_BYTES: usize = 45;
 /// The longest canonical output: an IPv6 address with a three-digit prefix length.
 const MAX_TEXT_BYTES: usize = 43;
 
@@ -25,11 +23,61 @@ pub(crate) fn parse_address(text: &[u8]) -> Option<IpAddr> {
     if let Some(address) = parse_ipv4(text) {
         return Some(address.into());
     }
-    if text.len() > MAX_ADDRESS_BYTES {
-        return None;
+    Some(parse_ipv6(text)?.to_canonical())
+}
+
+/// Parses IPv6. It accepts the same texts as the standard library, in a fifth of the instructions.
+fn parse_ipv6(text: &[u8]) -> Option<Ipv6Addr> {
+    let mut bits = 0u128;
+    let mut groups = 0;
+    // The number of groups before `::`.
+    let mut gap = None;
+    let mut rest = text;
+    if let [b':', b':', after @ ..] = text {
+        gap = Some(0);
+        rest = after;
     }
-    let address: Ipv6Addr = std::str::from_utf8(text).ok()?.parse().ok()?;
-    Some(address.to_canonical())
+    while !rest.is_empty() && groups < 8 {
+        let (mut group, mut digits) = (0, 0);
+        while let Some(value) = rest
+            .get(digits)
+            .and_then(|byte| char::from(*byte).to_digit(16))
+        {
+            group = group << 4 | value;
+            digits += 1;
+        }
+        if rest.get(digits) == Some(&b'.') {
+            bits = bits << 32 | u128::from(parse_ipv4(rest)?.to_bits());
+            groups += 2;
+            rest = &[];
+            break;
+        }
+        if !(1..=4).contains(&digits) {
+            return None;
+        }
+        bits = bits << 16 | u128::from(group);
+        groups += 1;
+        rest = match &rest[digits..] {
+            [] => &[],
+            [b':', b':', after @ ..] if gap.is_none() => {
+                gap = Some(groups);
+                after
+            }
+            [b':', after @ ..] if !after.is_empty() => after,
+            _ => return None,
+        };
+    }
+    match gap {
+        _ if !rest.is_empty() => None,
+        None if groups == 8 => Some(Ipv6Addr::from_bits(bits)),
+        // The gap stands for at least one group, so the groups before it move up.
+        Some(before) if groups < 8 => {
+            let after = bits & ((1 << (16 * (groups - before))) - 1);
+            let moved = (bits ^ after).checked_shl(16 * (8 - groups));
+            Some(Ipv6Addr::from_bits(moved.unwrap_or(0) | after))
+        }
+        _ => None,
+    }
 }
 
 /// Parses dotted IPv4. It accepts the same texts as the standard library, which would first need a
@@ -189,29 +237,70 @@ impl AddressText {
             len: 0,
             address,
         };
-        // Writing cannot fail, because the buffer fits the longest output.
-        let written = match address.to_canonical() {
-            address @ IpAddr::V6(_) if prefixes.ipv6 < 128 => {
-                let (first, _) = network_of(address, prefixes.ipv6);
-                write!(text, "{first}/{}", prefixes.ipv6)
-            }
-            IpAddr::V4(address) if prefixes.ipv4 < 32 => text.write_block(address, prefixes.ipv4),
-            // The common case, where `write!` would cost about 1,000 instructions per decision.
-            IpAddr::V4(address) => {
-                text.set_octets(address.octets());
-                Ok(())
-            }
-            address => write!(text, "{address}"),
+        // `write!` would cost 1,000 to 2,500 instructions for each decision.
+        let address = address.to_canonical();
+        let (length, width) = match address {
+            IpAddr::V4(_) => (prefixes.ipv4, 32),
+            IpAddr::V6(_) => (prefixes.ipv6, 128),
         };
-        debug_assert!(written.is_ok());
+        let (first, _) = network_of(address, length.min(width));
+        match first {
+            IpAddr::V4(first) => text.set_octets(first.octets()),
+            IpAddr::V6(first) => text.set_groups(first.segments()),
+        }
+        if length < width {
+            text.push(b'/');
+            for (least, digit) in [
+                (100, length / 100),
+                (10, length / 10 % 10),
+                (0, length % 10),
+            ] {
+                if length >= least {
+                    text.push(b'0' + digit);
+                }
+            }
+        }
         text
     }
 
-    /// Writes the network of this length, below 32, around an IPv4 address.
-    fn write_block(&mut self, address: Ipv4Addr, length: u8) -> fmt::Result {
-        let first = address.to_bits() & !(u32::MAX >> length);
-        self.set_octets(first.to_be_bytes());
-        write!(self, "/{length}")
+    /// The buffer fits the longest output.
+    #[inline(always)]
+    fn push(&mut self, byte: u8) {
+        self.bytes[usize::from(self.len)] = byte;
+        self.len += 1;
+    }
+
+    /// Starts the text with an IPv6 address. `::` replaces the first of its longest runs of zeros,
+    /// if that has at least two groups.
+    fn set_groups(&mut self, groups: [u16; 8]) {
+        let (mut gap, mut start) = (0..0, 0);
+        for (at, group) in groups.iter().enumerate() {
+            if *group != 0 {
+                start = at + 1;
+            } else if at + 1 - start > gap.len().max(1) {
+                gap = start..at + 1;
+            }
+        }
+        self.push_groups(&groups[..gap.start]);
+        if !gap.is_empty() {
+            self.push(b':');
+            self.push(b':');
+        }
+        self.push_groups(&groups[gap.end..]);
+    }
+
+    #[inline(always)]
+    fn push_groups(&mut self, groups: &[u16]) {
+        for (at, group) in groups.iter().enumerate() {
+            if at > 0 {
+                self.push(b':');
+            }
+            for shift in [12, 8, 4, 0] {
+                if group >> shift != 0 || shift == 0 {
+                    self.push(b"0123456789abcdef"[usize::from(group >> shift & 0xf)]);
+                }
+            }
+        }
     }
 
     /// Starts the text with an IPv4 address in dotted decimal.
@@ -241,16 +330,6 @@ impl AddressText {
     #[inline]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes[..usize::from(self.len)]
-    }
-}
-
-impl fmt::Write for AddressText {
-    fn write_str(&mut self, piece: &str) -> fmt::Result {
-        let start = usize::from(self.len);
-        let free = self.bytes.get_mut(start..start + piece.len());
-        free.ok_or(fmt::Error)?.copy_from_slice(piece.as_bytes());
-        self.len = u8::try_from(start + piece.len()).map_err(|_| fmt::Error)?;
-        Ok(())
     }
 }
 
@@ -289,6 +368,33 @@ mod tests {
         ] {
             let address = (!address.is_empty()).then(|| address.to_owned());
             assert_eq!(hop(text), address, "{text}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(20_000))]
+
+        #[test]
+        fn ipv6_is_read_as_the_standard_library_reads_it(
+            text in "(::)?((0|1|fF|0db8|abcde|g|)(:|:|:|:|:|:|::)){0,9}(7|1\\.2\\.3\\.4|1\\.2|)",
+        ) {
+            prop_assert_eq!(parse_ipv6(text.as_bytes()), text.parse().ok());
+        }
+
+        #[test]
+        fn ipv6_is_written_as_the_standard_library_writes_it(
+            groups in prop::array::uniform8(prop_oneof![Just(0), 0..300_u16, any::<u16>()]),
+            ipv6 in 1..=128_u8,
+        ) {
+            let address = IpAddr::from(groups);
+            prop_assume!(address.to_canonical().is_ipv6());
+            prop_assert_eq!(parse_address(address.to_string().as_bytes()), Some(address));
+            let expected = match ipv6 {
+                128 => address.to_string(),
+                _ => format!("{}/{ipv6}", network_of(address, ipv6).0),
+            };
+            let text = AddressText::new(address, Prefixes { ipv6, ..Prefixes::WHOLE });
+            prop_assert_eq!(text.bytes(), expected.as_bytes());
         }
     }
 

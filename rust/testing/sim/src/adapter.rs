@@ -1,10 +1,12 @@
 //! The simulated adapter: decides requests with the production pipeline, and wakes the driver.
 //!
 //! Simulated rules have no conditions and keys are numbers, so requests skip rule selection. A
-//! member either reports its hits to the driver, as gabiond does, or leaves the driver to poll, as
-//! nginx does. The `wake` checker verifies the first kind. spec: pmp-8
+//! member either reports its hits to the driver, as every adapter does, or leaves the driver to poll,
+//! as nginx does if it gets no pipe. The `wake` checker verifies the first kind. spec: pmp-8
 
-use gabion_pipeline::wake::{HitWeight, POLL_MIN_NS};
+use std::collections::BTreeMap;
+
+use gabion_pipeline::wake::POLL_MIN_NS;
 use gabion_pipeline::{Batch, Check, Cost, Location, Store};
 use gabion_rule::{Applies, Counted, Key, Mode, RuleIdx};
 
@@ -42,8 +44,8 @@ impl Wakers {
 pub(crate) struct Unpolled {
     /// The peers that the member had at that poll.
     peers: usize,
-    /// The sum of the shares of their remaining quota that requests took.
-    taken: f64,
+    /// The hits of each key.
+    hits: BTreeMap<Key, u64>,
     /// When the hits became urgent.
     urgent_ns: Option<u64>,
 }
@@ -87,21 +89,26 @@ impl World {
         index: usize,
         checks: impl IntoIterator<Item = Check>,
     ) -> (bool, Vec<Answer>) {
-        let (member, now_ns) = (&mut self.members[index], self.now_ns);
-        let (mut batch, mut weight) = (Batch::default(), HitWeight::default());
+        let (member, now_ns) = (&self.members[index], self.now_ns);
+        let (mut batch, mut wakes) = (Batch::default(), false);
         batch.checks.extend(checks);
         let mut answers = Vec::new();
         let now = member.clock.cluster(now_ns);
         let summary = batch.decide(member, now, |finding, denied| {
             let (verdict, fail_open) = (finding.charge.verdict, finding.charge.fail_open);
-            weight.include(finding.recorded_hits(denied), &verdict.reading);
+            wakes |= member.note(finding, denied, now_ns);
             answers.push(Answer { verdict, fail_open });
         });
-        if member.report(weight) {
-            self.wake(index, now_ns + BATCH_NS);
+        if wakes {
+            self.wake_for_hits(index);
         }
         self.note_request(index);
         (!summary.denied, answers)
+    }
+
+    pub(crate) fn wake_for_hits(&mut self, index: usize) {
+        self.members[index].rouse(self.now_ns);
+        self.wake(index, self.now_ns + BATCH_NS);
     }
 
     /// Notes a request, or the end of one, and wakes a driver that rests.
@@ -112,14 +119,15 @@ impl World {
     }
 
     /// Notes an admission for the `wake` checker. The thresholds are the specification's.
-    pub(crate) fn note_unpolled(&mut self, member: usize, hits: u32, answer: &Answer) {
+    pub(crate) fn note_unpolled(&mut self, member: usize, key: Key, hits: u32, answer: &Answer) {
         let (unpolled, reading) = (&mut self.members[member].unpolled, answer.verdict.reading);
         if !self.wakers.includes(member) || unpolled.peers == 0 || hits == 0 {
             return;
         }
-        unpolled.taken += f64::from(hits) / (f64::from(reading.remaining) + f64::from(hits));
-        // The driver rounds each share down, hence 1.01.
-        let share_taken = unpolled.taken * 2.0 * (unpolled.peers + 1) as f64 > 1.01;
+        let waiting = unpolled.hits.entry(key).or_default();
+        *waiting += u64::from(hits);
+        let of_all = *waiting * (unpolled.peers as u64 + 1);
+        let share_taken = 2 * of_all >= u64::from(reading.remaining) + *waiting;
         if share_taken || reading.remaining <= reading.limit / 2 {
             unpolled.urgent_ns.get_or_insert(self.now_ns);
         }
@@ -165,7 +173,7 @@ mod tests {
             assert_eq!(sound.violation(), None);
 
             let mut broken = world(limit, hits, keys);
-            broken.members[1].has_waker = false;
+            broken.members[1].loses_wake_ups = true;
             // These requests are so rare that each would also end a rest.
             broken.members[1].may_rest = false;
             broken.run_until(7 * SECOND);
@@ -179,7 +187,7 @@ mod tests {
     // spec: pmp-18
     #[test]
     fn an_idle_member_rests_and_still_sends_an_urgent_hit_at_once() {
-        // The members of the first seed have no allowance, as in nginx.
+        // The members of the first seed report no hits.
         for seed in [1, 2] {
             let config = WorldConfig::calm(seed, 2, vec![fixed(1, 3_600 * SECOND)]);
             let mut world = World::seeded(config);

@@ -13,8 +13,9 @@ use gabion_admit::{Pacing, Plan, Reading};
 use gabion_node::{
     Config as NodeConfig, Effect, Input, Interval, LimiterSpec, Node, Note, Now, Progress, Record,
 };
-use gabion_pipeline::idle::{Idle, Rest};
-use gabion_pipeline::wake::{Allowance, HitWeight, PollSchedule};
+use gabion_pipeline::allowance::Terms;
+use gabion_pipeline::idle::{Rest, Traffic as Reported};
+use gabion_pipeline::wake::PollSchedule;
 use gabion_pump::{Connection, Grants, Phase, Pump, Readiness};
 use gabion_rule::{ClusterTime, CounterIdentity, Key, Monotonic, Pace, RuleIdx};
 use gabion_table::{Fault, RawMem, SubSpec, Table};
@@ -107,17 +108,15 @@ pub struct Member {
     /// The rules that its table was made for.
     specs: Vec<SubSpec>,
     host_clock_due_ns: u64,
-    /// Whether decisions are reported to `allowance`.
-    pub(crate) has_waker: bool,
-    allowance: Allowance,
+    /// What its adapter tells its driver.
+    reported: Box<Reported>,
     /// Runs on true time, like `idle` and `rest`. See [`schedule_time`].
     schedule: PollSchedule,
-    idle: Idle,
     rest: Rest,
     /// Cleared by tests that compare resting with polling.
     pub(crate) may_rest: bool,
-    /// Whether a spent allowance ends the driver's current sleep.
-    wakeable: bool,
+    /// Set by the test of the `wake` checker.
+    pub(crate) loses_wake_ups: bool,
     pub(crate) unpolled: Unpolled,
     pub(crate) grants: Grants,
     pub(crate) asking: asking::Asking,
@@ -335,13 +334,11 @@ impl Member {
             rule_indices: rule_indices(config, start.index),
             specs: sub_specs(config, start.index),
             host_clock_due_ns: 0,
-            has_waker: false,
-            allowance: Allowance::default(),
+            reported: Box::default(),
             schedule: PollSchedule::default(),
-            idle: Idle::default(),
             rest: Rest::default(),
             may_rest: true,
-            wakeable: false,
+            loses_wake_ups: false,
             unpolled: Unpolled::default(),
             grants: Grants::default(),
             asking: asking::Asking::default(),
@@ -495,17 +492,7 @@ impl Member {
 
     /// Makes the adapter report its hits to the driver.
     pub(crate) fn attach_waker(&mut self) {
-        self.has_waker = true;
-        self.allowance.attach();
-    }
-
-    /// Reports a decision. Returns whether it wakes the driver.
-    pub(crate) fn report(&mut self, weight: HitWeight) -> bool {
-        let wakes = self.has_waker && self.allowance.spend(weight) && self.wakeable;
-        if wakes {
-            self.schedule.wake();
-        }
-        wakes
+        self.reported.allowance.attach();
     }
 
     /// When the last fault ends that stops or slows its driver.
@@ -563,7 +550,10 @@ impl Member {
         }
         let sleep = self.begin_rest(sleep, deadline, now_ns);
         self.pump_due_ns = sleep.poll_at.as_nanos();
-        self.wakeable = sleep.wakeable;
+        if self.reported.allowance.watch(sleep.wakes_at) {
+            self.rouse(now_ns);
+            return now_ns + crate::world::BATCH_NS;
+        }
         sleep.until.as_nanos()
     }
 
@@ -579,9 +569,14 @@ impl Member {
         }
         let peers = self.node.peer_count();
         self.unpolled = Unpolled::new(peers);
+        let terms = Terms {
+            peers,
+            error_budget_ppm: self.node.least_error_budget_ppm(),
+        };
+        let Reported { idle, allowance } = &*self.reported;
         self.schedule
-            .start_poll(&self.allowance, peers, schedule_time(now_ns));
-        self.rest.start_poll(&self.idle, schedule_time(now_ns));
+            .start_poll(allowance, terms, schedule_time(now_ns));
+        self.rest.start_poll(idle, schedule_time(now_ns));
         self.pump.set_connection(Connection::Open);
         let turn = self.pump.turn(&self.table, &mut self.node, now);
         self.schedule.end_poll(turn.next_turn_ns.max(FULL_TURN_NS));

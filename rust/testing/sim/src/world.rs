@@ -153,9 +153,14 @@ pub struct World {
 }
 
 impl World {
-    /// Starts all members at true time 0. Their drivers poll, as nginx's does.
+    /// Starts all members at true time 0. Their requests wake their drivers.
     pub fn new(config: WorldConfig) -> World {
-        World::with_wakers(config, Wakers::None)
+        // A waker would make the turns timely again.
+        let wakers = match config.plant {
+            Plant::LateTurns => Wakers::None,
+            _ => Wakers::All,
+        };
+        World::with_wakers(config, wakers)
     }
 
     /// As [`World::new`], but the seed decides which members wake their drivers, as gabiond does.

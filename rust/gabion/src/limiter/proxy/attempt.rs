@@ -13,13 +13,15 @@ use std::cell::{Cell, OnceCell};
 use std::hint::cold_path;
 use std::time::Instant;
 
+use gabion_pipeline::bans::Ban;
 use gabion_pipeline::clients::Client;
 use gabion_pipeline::lifecycle::Estimate;
 use gabion_pipeline::run::Progress;
 use gabion_rule::attributes::Resolver;
-use gabion_rule::{Dropped, RuleIdx};
+use gabion_rule::{ClusterTime, Dropped, RuleIdx};
 use gabion_table::RawMem;
 use gabion_table::denied::DeniedKeys;
+use gabion_table::in_flight::Slots;
 use smallvec::SmallVec;
 
 use super::descriptors::as_a_whole;
@@ -27,12 +29,13 @@ use super::frame::{Copies, EachHeader, Inputs, Read, Values};
 use super::{Attempt, Member, Parked, Request};
 use crate::limiter::admission::{OwnedRequest, owned_descriptor};
 use crate::limiter::attributes::Frame as _;
+use crate::limiter::decider::Reporter;
 use crate::limiter::request::SelectOne;
-use crate::limiter::run::{AsyncContext, OpenRequest, Prices, Select, needs_report};
+use crate::limiter::run::{AsyncContext, Observed, OpenRequest, Prices, Select, needs_report};
 use crate::limiter::workers::Turn;
 use crate::limiter::{Admission, Decision, request};
 use crate::runtime::{Counters, Ruleset};
-use gabion_pipeline::{Check, Matched, Selector, Store};
+use gabion_pipeline::{Check, Finding, Matched, Selector, Store};
 
 /// The most attributes of a domain that are kept without an allocation.
 const INLINE_ATTRIBUTES: usize = 16;
@@ -56,14 +59,30 @@ impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> SelectOne for Values<'_, 'x, '_, 'r, R> {
     }
 }
 
-/// Gives the pipeline the counters and the client's address, which is all that the fast path needs.
-/// The slow path uses a full `request::Request`.
+impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> Observed for Values<'_, 'x, '_, 'r, R> {
+    #[inline(never)]
+    fn observe_admitted(&self, reporter: &Reporter, finding: Finding<'_>, now: ClusterTime) {
+        self.as_request(1, None, |request| {
+            request.observe_admitted(reporter, finding, now);
+        });
+    }
+}
+
+/// Gives the pipeline all that the fast path needs. The slow path uses a full `request::Request`.
 impl<'x, 'r: 'x, 'v: 'r, R: Read<'v>> Store for Values<'_, 'x, '_, 'r, R> {
     type Mem = RawMem;
 
     #[inline(always)]
     fn counters(&self, zone: u16) -> Option<&Counters> {
         self.policy.ruleset.counters(zone)
+    }
+
+    fn slots(&self) -> Option<&dyn Slots> {
+        self.policy.ruleset.slots()
+    }
+
+    fn ban(&self, check: &Check) -> Option<Ban> {
+        Ban::of(&self.policy.ruleset, check)
     }
 
     /// The request's client, if an operator has banned or exempted its network. The hits of the
@@ -116,7 +135,13 @@ impl<V: SelectOne> Select for FirstAttempt<'_, V> {
     }
 
     #[inline(always)]
+    fn takes_slots(&self) -> bool {
+        true
+    }
+
+    #[inline(always)]
     fn add(&self, selector: &mut Selector<'_, Ruleset, impl FnMut(usize, RuleIdx, Dropped)>) {
+        selector.tally_skipped(true);
         selector.cost.hits = self.hits;
         let matched = self.values.add(selector, 0);
         if needs_report(matched) {
@@ -211,7 +236,9 @@ impl Member {
             turn.run(&self.0.reporter, values, &select),
             select.unusual.get(),
         ) {
-            (Progress::Admitted(decision), None) if sampled_at.is_none() => {
+            (Progress::Admitted(decision), None)
+                if sampled_at.is_none() && turn.worker.batch.slots.is_empty() =>
+            {
                 Self::count(turn, &decision);
                 let admission = Admission::new(self, decision, &mut None, OwnedRequest::default);
                 // The earlier value is the placeholder, which owns nothing. Forgetting it saves the
@@ -233,7 +260,6 @@ impl Member {
 
     /// The slow path. It continues from the fast path's result `so_far`, which has its progress and
     /// any match to report, or decides the request from its start if there is none.
-    #[cold]
     #[inline(never)]
     fn finish<'m, 'x, 'r: 'x, 'v: 'r>(
         &'m self,

@@ -111,6 +111,7 @@ impl<'a, 't> Attempt<'a, 't> {
                 || call.reference.is_some()
                 || policy.holds_grants
                 || logs_decisions(),
+            is_ended: pending.is_some() && call.caller != Caller::ForwardAuth,
         };
         let responding = &Responding {
             reporter: self.reporter,

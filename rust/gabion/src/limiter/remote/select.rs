@@ -24,6 +24,8 @@ pub(super) struct Selecting<'s> {
     pub(super) reports: bool,
     /// Keeps the call off the fast path.
     pub(super) is_rare: bool,
+    /// Whether the caller will report the end of its request.
+    pub(super) is_ended: bool,
 }
 
 impl Select for Selecting<'_> {
@@ -31,6 +33,11 @@ impl Select for Selecting<'_> {
     fn counts_skipped(&self, descriptor: usize) -> bool {
         let scope = self.call.scopes.get(descriptor);
         self.reports && !scope.is_some_and(|scope| scope.is_charged)
+    }
+
+    #[inline(always)]
+    fn takes_slots(&self) -> bool {
+        self.is_ended
     }
 
     /// Warns if the reason suggests a mistake in Envoy's configuration.
@@ -82,6 +89,7 @@ impl<'s> Selecting<'s> {
             call,
             reports: false,
             is_rare: false,
+            is_ended: false,
         }
     }
 
@@ -109,6 +117,7 @@ impl<'s> Selecting<'s> {
         let Some((first, others)) = self.call.descriptors.split_first() else {
             return;
         };
+        selector.tally_skipped(self.counts_skipped(0));
         let mut matched = selector.request(domain, None, pipeline::Descriptor(first.entries));
         for descriptor in others {
             selector.cost.descriptor += 1;
@@ -129,6 +138,7 @@ impl<'s> Selecting<'s> {
         if self.policy.budgets.concern(descriptor.hits) {
             selector.mark_rare();
         }
+        selector.tally_skipped(self.counts_skipped(position));
         selector.cost = Cost {
             descriptor: position,
             hits: descriptor.hits,

@@ -3,10 +3,11 @@
 //! The board has a fixed share of the zone. A status that outgrows it, with many peers or rules, is
 //! abridged there and published in full in the annex, a separate zone sized to fit.
 
+use gabion_rule::Monotonic;
 use gabion_table::Mem;
 use serde_json::Value;
 
-use super::Zone;
+use super::{AT_STATUS_READ, Zone};
 use crate::memory::board::{Board, Posted};
 
 /// The field that marks an abridged status.
@@ -86,6 +87,15 @@ impl<M: Mem> Zone<M> {
         }
         // The mark sends readers to the annex, so it is set only if the annex has this status.
         post_part(self.board(), &self.head, &state, in_annex);
+    }
+
+    /// Asks the gossip worker to keep the status fresh for a while.
+    pub(crate) fn note_status_read(&self, now: Monotonic) {
+        self.head.swap(AT_STATUS_READ, now.as_nanos());
+    }
+
+    pub(crate) fn status_read_at(&self) -> Monotonic {
+        Monotonic::from_nanos(self.head.load(AT_STATUS_READ))
     }
 
     /// The latest status, or why there is none. Unless `whole` is set, it may

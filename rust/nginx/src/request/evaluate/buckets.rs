@@ -13,6 +13,7 @@ use gabion_pipeline::bans::BanState;
 use gabion_pipeline::lifecycle::Decided;
 use gabion_pipeline::stats::{Counter, Said};
 use gabion_pipeline::{Batch, Check, Cost, Finding, Location, Rules, Selector, Summary};
+use gabion_rule::program::Demand;
 use gabion_rule::{Applies, Counted, Dropped, Mode, RuleIdx};
 
 use super::{Evaluator, RequestContext, Scratch, Stage, State, Unfinished, Variable};
@@ -260,9 +261,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
         let mut check = Check::new(applies, self.locate(rule), Mode::Enforce, Cost::ONE);
         check.is_trial = dry_run;
         let table = self.table();
-        // Any state but `Off` makes the pipeline apply the rule's `ban`. `is_rare` is a quick test
-        // that is true of every such rule.
-        if table.is_rare(rule) && table.ban_seconds(rule).is_some() {
+        // Any state but `Off` makes the pipeline apply the rule's `ban`. The demand is a quick test.
+        if table.demand(rule) != Demand::Count && table.ban_seconds(rule).is_some() {
             check.ban = BanState::Clear;
         }
         selector.add_check(check);

@@ -6,6 +6,7 @@
 
 use gabion_pipeline::clients::Client;
 use gabion_pipeline::lifecycle::{self, Decided, First, Present};
+use gabion_pipeline::run::count_allowed;
 use gabion_pipeline::stats::{Counter, Said};
 use gabion_pipeline::{Batch, Check, Cost, Location, Selector, Store};
 use gabion_rule::queue::{Queue, Tenant};
@@ -17,6 +18,7 @@ use gabion_table::{RawMem, Table};
 use super::{Evaluator, RequestContext, Scratch, Stage, Variable};
 use crate::config::catalog::Catalog;
 use crate::config::stock::Limit;
+use crate::leader::gossip::BELL;
 use crate::reload::newer_limits::{LevelId, Source};
 use crate::request::answer::{Answer, Status};
 
@@ -242,11 +244,14 @@ impl<R: RequestContext> Evaluator<'_, R> {
         if zone.is_some_and(|zone| self.has_held_client(zone, checks)) {
             return false;
         }
-        batch.take_if_free(self, |check: &Check, counter, n| {
+        batch.take_if_free(self, |check: &Check, reading| {
             let zone = self.zone(check.zone);
             if let Some(add) = zone.and_then(|zone| zone.counters(self.worker, check.index.into()))
             {
-                add(counter, n);
+                count_allowed(reading, add);
+            }
+            if let Some(bell) = BELL.get() {
+                bell.note_slot(check.key.a, reading);
             }
         })
     }

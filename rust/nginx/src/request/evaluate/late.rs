@@ -33,6 +33,9 @@ impl<R: RequestContext> Evaluator<'_, R> {
     /// slots. `is_unserved` is set if the request failed before any upstream or other content
     /// received it.
     pub(crate) fn finish(&self, life: &mut Lifecycle, is_unserved: bool, upstreams: Upstreams<'_>) {
+        if life.is_over() {
+            return;
+        }
         self.charging(|charging| {
             life.finish(
                 self,

@@ -49,6 +49,8 @@ pub(crate) struct Evaluation<'r> {
     /// Where the location's rule directives were written. `None` for `gabion_limit_req` and
     /// `gabion_limit_conn`.
     pub(crate) origins: Option<&'r Origins>,
+    /// Whether it is of a whole pass, which counts the rules that the request skips.
+    pub(crate) is_whole: bool,
     /// Which directives have charged the request. This matters only if the location replaces
     /// inherited rules.
     pub(crate) charged_by: ChargedBy,
@@ -123,6 +125,7 @@ impl Evaluation<'_> {
             outcomes: &[],
             counted: &[],
             origins: None,
+            is_whole: true,
             charged_by: ChargedBy::default(),
             previous: None,
         }
@@ -208,6 +211,15 @@ impl<'r> State<'r> {
         rules.iter().all(|rule| {
             self.evaluations_of_rules()
                 .any(|evaluation| evaluation.any(*rule, has_decided))
+        })
+    }
+
+    /// Whether a whole pass of this stage has evaluated the domain of `target`.
+    pub(crate) fn has_met_domain(&self, stage: Stage, target: &Origins) -> bool {
+        let mut earlier = self.latest(stage).into_iter().flat_map(Evaluation::history);
+        earlier.any(|evaluation| {
+            let source = evaluation.origins.filter(|_| evaluation.is_whole);
+            source.is_some_and(|source| source.domain == target.domain)
         })
     }
 

@@ -1,22 +1,22 @@
 //! Decides a location's rules with [`Batch::run`], and continues with a request that needs more.
 //!
 //! The `run_` methods are the request path, and are inlined into their callers. They admit a
-//! request whose rules only count. Any other request comes back as [`Unfinished`], either before or
+//! request that needs no life cycle. Any other request comes back as [`Unfinished`], either before or
 //! after its charge. [`Evaluator::finish_rules`] then handles redirects, costs, waits and denials
 //! out of line, which keeps that code out of the CPU's caches. A selection that is marked as *rare*
 //! always stops before the charge.
 
 use std::cell::Cell;
 use std::hint::cold_path;
+use std::sync::OnceLock;
 use std::time::Instant;
 
 use gabion_admit::headers::Shown;
-use gabion_observe::recorder::has_options;
 use gabion_pipeline::lifecycle::{self, First};
 use gabion_pipeline::run::{Charged, Progress, Sole};
 use gabion_pipeline::stats::Counter;
-use gabion_pipeline::{Batch, Finding, Location, Selector, Summary};
-use gabion_rule::{ClusterTime, Counted, Dropped, RuleIdx};
+use gabion_pipeline::{Batch, Company, Finding, Location, Means, Selector, Summary};
+use gabion_rule::{ClusterTime, Counted, Dropped, RuleIdx, Scan};
 use gabion_table::RawMem;
 
 use super::{Decided, Evaluator, Pass, RequestContext, Scope, Scratch, State, Undecided, Variable};
@@ -70,9 +70,12 @@ impl<R: RequestContext> Evaluator<'_, R> {
                     .map_or(ClusterTime::ZERO, |zone| self.zone_time(zone))
             },
             #[inline(always)]
-            |finding, _| {
+            |finding, now| {
                 if let Some(zone) = of_checks.get() {
                     self.count_admitted(zone, finding);
+                }
+                if finding.check.is_observed() {
+                    self.recorder().rule_options(finding, false, now);
                 }
             },
         );
@@ -87,6 +90,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
     #[inline(always)]
     fn count_admitted(&self, zone: &Zone<RawMem>, finding: Finding<'_>) {
         zone.count_admitted(self.worker, finding, self.request.unix_s());
+        crate::leader::gossip::note(finding, false);
     }
 
     /// After an admission, warns if the zone has evicted live keys, and passes the hits on to the
@@ -161,8 +165,9 @@ impl<R: RequestContext> Evaluator<'_, R> {
         Some(result)
     }
 
-    /// Selects a location's rules, and admits the request if they only count. `is_continued` is set
-    /// after a redirect or a delay, when some rules may have counted the request already.
+    /// Selects a location's rules, and admits the request if it needs no life cycle. `is_continued`
+    /// is set after a redirect or a delay, when some rules may have counted the request already.
+    /// The caller must hold any slots that are left in the batch.
     #[inline(always)]
     pub(crate) fn run_rules(
         &self,
@@ -188,10 +193,23 @@ impl<R: RequestContext> Evaluator<'_, R> {
             },
             #[inline(always)]
             |selector| {
-                self.select(scope, start.is_some(), selector);
                 let is_resumed = scope.flight.is_some() && self.request.is_resumed();
-                let is_partial = is_continued || is_resumed || scope.pass != Pass::Whole;
-                if is_partial || scope.has_costs || self.is_too_large() {
+                let is_partial = is_resumed || scope.pass != Pass::Whole;
+                selector.scan = if is_partial || scope.has_met_domain {
+                    Scan::Candidates
+                } else {
+                    Scan::Tallied
+                };
+                if scope.flight.is_some() {
+                    selector.means = Means {
+                        takes_slots: scope.takes_slots,
+                        company: self.company(),
+                    };
+                } else {
+                    selector.means.company = Company::Nobody;
+                }
+                self.select(scope, start.is_some(), selector);
+                if is_partial || is_continued || scope.has_costs || self.is_too_large() {
                     selector.mark_rare();
                 }
             },
@@ -201,7 +219,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
         for check in summary.checks() {
             scratch.outcomes.push((check.rule, Counter::Allowed));
         }
-        let shown = summary.enforced;
+        let shown = summary.reported();
         let shown = shown.map(|finding| (finding.check.rule, finding.shown_admitted()));
         // Once a rule has counted the request it has passed, even if another was skipped.
         let status = shown.map_or(status, |_| Status::Passed);
@@ -210,8 +228,23 @@ impl<R: RequestContext> Evaluator<'_, R> {
         Ok(Answer {
             status,
             shown,
-            in_headers: shown.is_some(),
+            in_headers: summary.enforced.is_some(),
         })
+    }
+
+    #[inline(always)]
+    fn company(&self) -> Company {
+        if self.settings.exact.names.is_empty() {
+            return Company::Nobody;
+        }
+        let mut zones = self.zones.iter().filter_map(OnceLock::get);
+        if self.settings.gossip_bind().is_some()
+            || self.request.is_replaced()
+            || zones.any(|zone| zone.is_retired())
+        {
+            return Company::Others;
+        }
+        Company::Driver
     }
 
     #[inline(always)]
@@ -284,7 +317,10 @@ impl<R: RequestContext> Evaluator<'_, R> {
         batch.select(
             self,
             |_, _, _| {},
-            |selector| self.select(scope, false, selector),
+            |selector| {
+                selector.scan = Scan::Candidates;
+                self.select(scope, false, selector);
+            },
         );
         if scope.has_costs {
             self.read_costs(batch);
@@ -315,7 +351,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
             let outcome = (finding.check.rule, finding.counter());
             scratch.outcomes.push(outcome);
             self.record(finding, denied, Counter::Denied);
-            if has_options(&self.catalog.table, finding.check) {
+            if finding.check.is_observed() {
                 self.recorder().rule_options(finding, denied, now);
             }
             status = status.after(finding);

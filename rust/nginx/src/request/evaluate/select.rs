@@ -57,15 +57,9 @@ impl<'x, 'a: 'x, R: RequestContext> Source<'x> for Attributes<'a, R> {
         }
     }
 
-    /// Avoids parsing an address. `$remote_addr` points to the text that nginx has made of the
-    /// connection's address, so a value at the same pointer is that address.
     #[inline(always)]
     fn ipv4_of(&self, value: &[u8]) -> Option<Ipv4Addr> {
-        let request = self.evaluator.request;
-        match std::ptr::eq(value, request.peer()).then(|| request.address())?? {
-            IpAddr::V4(address) => Some(address),
-            IpAddr::V6(_) => None,
-        }
+        Unbounded(self.evaluator).ipv4_of(value)
     }
 
     /// The path as the client sent it, if the attribute is `$uri`, which nginx decodes and may
@@ -77,6 +71,28 @@ impl<'x, 'a: 'x, R: RequestContext> Source<'x> for Attributes<'a, R> {
             Some(self.evaluator.request.target())
         } else {
             None
+        }
+    }
+}
+
+/// The request's attributes, without a cache and without the bounds on sizes.
+struct Unbounded<'e, 'a, R>(&'e Evaluator<'a, R>);
+
+impl<'x, 'a: 'x, R: RequestContext> Source<'x> for Unbounded<'_, 'a, R> {
+    #[inline(always)]
+    fn raw(&self, index: u16) -> Found<'x> {
+        let value = self.0.request.value(Variable::Attribute(index.into()));
+        self.0.as_rules_see(index, value)
+    }
+
+    /// Avoids parsing an address. `$remote_addr` points to the text that nginx has made of the
+    /// connection's address, so a value at the same pointer is that address.
+    #[inline(always)]
+    fn ipv4_of(&self, value: &[u8]) -> Option<Ipv4Addr> {
+        let request = self.0.request;
+        match std::ptr::eq(value, request.peer()).then(|| request.address())?? {
+            IpAddr::V4(address) => Some(address),
+            IpAddr::V6(_) => None,
         }
     }
 }
@@ -386,11 +402,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         let attributes = self.catalog.table.attributes();
         // Returns `None` if the policy has no `client_address`.
         attributes.client_name()?;
-        let source = |index: u16| {
-            let value = self.request.value(Variable::Attribute(index.into()));
-            self.as_rules_see(index, value)
-        };
-        Resolver::with(attributes, &source, Resolver::client_address)
+        Resolver::with(attributes, &Unbounded(self), Resolver::client_address)
     }
 
     /// Implements [`gabion_pipeline::Store::client`]: the client, if it is among the banned and

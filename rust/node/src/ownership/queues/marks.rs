@@ -1,10 +1,11 @@
-//! Tracks the keys whose slots have waiters here, so that new requests do not overtake them.
+//! Tracks the keys that have waiters here, so that new requests do not overtake them.
 //! spec: que-3
 //!
 //! Under a rule that is not exact, a request takes a free slot without asking anyone, so it could
 //! take the slot that a waiter is about to get. A member with waiters therefore sets a *mark* on
 //! the key, which travels to its peers like a slot in use. While a key has a mark, new requests at
-//! every member ask the key's owner, which serves them in turn.
+//! every member ask the key's owner, which serves them in turn. A member without peers treats the
+//! quota of a rate in the same way.
 
 use std::collections::BTreeMap;
 
@@ -25,10 +26,12 @@ pub(in crate::ownership) struct Mark {
 pub(super) type MarkId = (u64, bool);
 
 /// A mark is set for as long as anything holds it: a contended line, a waiter that keeps its turn
-/// while it waits in another queue, or a recall.
+/// while it waits in another queue, a waiter that has yet to charge its quota, or a recall.
 #[derive(Clone, Debug, Default, Hash)]
 pub(in crate::ownership) struct Marks {
     holders: BTreeMap<MarkId, usize>,
+    /// The tickets that have waited for quota and been served, with the marks that they hold.
+    served: BTreeMap<u64, Vec<MarkId>>,
     /// The changes that have yet to be written to the slot table and sent to peers.
     changes: Vec<Mark>,
 }
@@ -69,6 +72,24 @@ impl Marks {
             && let Some(mark) = need.mark()
         {
             need.holds_mark = false;
+            self.release(mark);
+        }
+    }
+
+    /// Holds the mark of a waiter whose turn for quota has come, or a new request would take that
+    /// quota before the waiter's adapter has charged it.
+    pub(super) fn hold_served(&mut self, ticket: u64, need: &Need) {
+        if let Some(mark) = need
+            .mark()
+            .filter(|_| need.has_waited && !need.is_for_slot())
+        {
+            self.served.entry(ticket).or_default().push(mark);
+            self.hold(mark);
+        }
+    }
+
+    pub(super) fn release_served(&mut self, ticket: u64) {
+        for mark in self.served.remove(&ticket).unwrap_or_default() {
             self.release(mark);
         }
     }

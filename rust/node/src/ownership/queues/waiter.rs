@@ -47,13 +47,17 @@ impl Need {
         self.claim.hold.is_for_slot()
     }
 
-    /// The mark for this key. `None` without a queue, and under an exact rule, whose requests ask
-    /// anyway. Peers are not told of the mark of a claim that this member judges itself
-    /// (`Hold::Confirm`).
+    /// The mark for this key; `None` without a queue. Peers are not told of the mark of a claim that
+    /// this member judges itself (`Hold::Confirm`).
+    ///
+    /// Under an exact rule, only a member without peers admits a request without asking, and only
+    /// for quota that the decision charges. Peers are not told of that mark either.
     pub(super) fn mark(&self) -> Option<MarkId> {
         let (_, key) = self.claim.counter;
-        let is_shared = self.claim.hold != Hold::Confirm;
-        (!self.place?.is_exact).then(|| (mark_id(key), is_shared))
+        if self.place?.is_exact {
+            return (self.claim.hold == Hold::Decision).then(|| (mark_id(key), false));
+        }
+        Some((mark_id(key), self.claim.hold != Hold::Confirm))
     }
 
     /// A request goes through its queues in this order: rates before slots, and then by the rank

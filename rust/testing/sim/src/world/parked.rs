@@ -9,7 +9,6 @@ use gabion_admit::exact::{Claim, Hold, Lapse, Ruling, Timeout};
 use gabion_pipeline::Batch;
 use gabion_pipeline::exact::Waited;
 use gabion_pipeline::lifecycle::{Charging, Decided, End, Lifecycle, Terms, reports};
-use gabion_pipeline::wake::HitWeight;
 use gabion_pump::Command;
 use gabion_rule::{ClusterTime, Counted, RuleIdx};
 
@@ -257,11 +256,11 @@ impl World {
         let adapter = &member.adapter();
         let mut batch = passage.batch(member);
         let now = member.clock.cluster(self.now_ns);
-        let (mut weight, mut answers) = (HitWeight::default(), Vec::new());
+        let (mut wakes, mut answers) = (false, Vec::new());
         let _ = life.begin(&mut batch, adapter, passage.terms(false), now);
         let summary = batch.decide(adapter, now, |finding, denied| {
             let (verdict, fail_open) = (finding.charge.verdict, finding.charge.fail_open);
-            weight.include(finding.recorded_hits(denied), &verdict.reading);
+            wakes |= member.note(finding, denied, self.now_ns);
             answers.push(Answer { verdict, fail_open });
         });
         let is_admitted = !summary.denied;
@@ -273,8 +272,8 @@ impl World {
         let decided = Decided::of(&summary, now);
         life.conclude(&mut batch, adapter, decided);
         self.tell(index, ticket, &mut life);
-        if self.members[index].report(weight) {
-            self.wake(index, self.now_ns + BATCH_NS);
+        if wakes {
+            self.wake_for_hits(index);
         }
         passage.answer = Some((self.now_ns, is_admitted));
         passage.dated[0] = now;

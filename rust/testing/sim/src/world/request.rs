@@ -51,7 +51,7 @@ impl World {
         } else {
             self.report.admitted += 1;
             self.members[member].traffic.admitted += 1;
-            self.note_unpolled(member, hits, answer);
+            self.note_unpolled(member, key, hits, answer);
             self.admitted(member, rule, key, hits, now);
         }
         self.trace_answer(member, answer);
