@@ -39,7 +39,6 @@ use gabion_rule::policy::PolicyError;
 use gabion_rule::{Place, RuleTable};
 use gabion_support::heap;
 use gabion_support::sync::lock;
-use serde_json_path::JsonPath;
 
 pub use directory::Workers;
 use feed::Feed;
@@ -51,6 +50,7 @@ pub use log::WITHOUT_COPY;
 pub use once::{Loaded, Sources, load_once, problems};
 pub use report::{LookupStatus, failures, json, report_invalid_limit, statuses};
 use staleness::Staleness;
+use text::JsonPath;
 pub use usable::check_usable;
 
 /// How often a thread checks its source and the copies on disk.
@@ -262,17 +262,14 @@ pub fn is_awaited(rules: &RuleTable) -> bool {
 pub fn check_paths(attributes: &Attributes) -> Vec<PolicyError> {
     let mut errors = Vec::new();
     for lookup in followed(attributes) {
-        let Some(Err(error)) = lookup.source.entries.as_deref().map(JsonPath::parse) else {
+        let Some(Err(message)) = lookup.source.entries.as_deref().map(JsonPath::parse) else {
             continue;
         };
         let place = lookup.attribute.place.clone();
         errors.push(PolicyError {
             place: place.unwrap_or_else(|| Place::new(String::new(), 0, 0)),
             key: format!("attributes.{}.lookup.entries", lookup.name),
-            message: format!(
-                "it is no JSONPath from character {}; write one like $.prefixes[*].ip_prefix",
-                error.position() + 1
-            ),
+            message,
             suggestion: None,
         });
     }

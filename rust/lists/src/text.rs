@@ -29,6 +29,7 @@ use gabion_rule::network::Prefixes;
 use gabion_rule::own_limits::Checker;
 
 use collect::Collector;
+pub(crate) use json::Path as JsonPath;
 
 /// What a lookup's settings and its policy say about its text.
 #[derive(Debug, Default)]

@@ -11,14 +11,14 @@
 //! If the path ends in a wildcard or a filter, a member's name is its key, so `$.*` reads `{"ann":
 //! "pro"}`.
 
-mod repeats;
+mod nodes;
+mod path;
 
 use std::borrow::Cow;
-use std::collections::HashSet;
 
+use serde::Deserialize as _;
 use serde::de::IgnoredAny;
-use serde_json::{Map, Value};
-use serde_json_path::JsonPath;
+use serde_json::Value;
 
 use super::Format;
 use super::collect::Collector;
@@ -26,15 +26,14 @@ use super::extent::are_ends;
 use super::names::position;
 use super::remarks::Remark;
 use super::rows::{Line, Lines, trim};
+use nodes::{Node, Object};
+pub(crate) use path::Path;
 
-/// The path, and the state of reading one text with it.
+/// The state of reading one text.
 struct Selection<'f> {
     format: &'f Format,
-    path: JsonPath,
     /// Whether the names of an object's members are keys, as with the path `$.*`.
     has_names: bool,
-    /// The names that an object of the document has twice.
-    repeated: HashSet<String>,
     /// The line that is being read, or `None` in a document.
     line: Option<u32>,
     /// The number of entries so far.
@@ -56,19 +55,6 @@ fn has_lines(text: &[u8]) -> bool {
     matches!(whole[..], [true, ..] | [false, true, true])
 }
 
-/// Whether the last segment of a path is `*`, `[*]` or `[?...]`.
-fn ends_in_wildcard_or_filter(path: &str) -> bool {
-    if !path.ends_with(']') {
-        return path.ends_with('*');
-    }
-    // A bracket can also be inside a filter or a quoted name. It starts a segment only if the text
-    // before it is a complete path.
-    let starts_segment =
-        |at: usize| JsonPath::parse(path[..at].trim_end_matches(['.', ' '])).is_ok();
-    let last = path.rmatch_indices('[').find(|(at, _)| starts_segment(*at));
-    last.is_some_and(|(at, _)| path[at + 1..].trim_start().starts_with(['*', '?']))
-}
-
 /// The parser's message without its line number, which the row's error has already.
 fn reason(error: &serde_json::Error) -> String {
     let text = error.to_string();
@@ -79,15 +65,13 @@ fn reason(error: &serde_json::Error) -> String {
 /// Gives each entry of a JSON text to the collector.
 pub(super) fn read(text: &[u8], format: &Format, collector: &mut Collector<'_>) {
     let written = format.entries.as_deref().unwrap_or("$");
-    let path = match JsonPath::parse(written) {
+    let path = match Path::parse(written) {
         Ok(path) => path,
         Err(error) => return collector.reject(1, format!("entries: {error}")),
     };
     let mut selection = Selection {
         format,
-        path,
-        has_names: ends_in_wildcard_or_filter(written),
-        repeated: HashSet::new(),
+        has_names: path.ends_in_wildcard_or_filter(),
         line: None,
         entries: 0,
         first_without_value: None,
@@ -98,22 +82,19 @@ pub(super) fn read(text: &[u8], format: &Format, collector: &mut Collector<'_>) 
         collector.describe(format!("it has JSON lines, with entries at {written}"));
         for line in Lines::new(text) {
             selection.line = Some(line.number);
-            match serde_json::from_slice(trim(line.text)) {
-                Ok(value) if selection.add_all(&value, collector) => has_selected = true,
-                Ok(_) => collector.remark(Remark::Unselected, line.number),
+            match selection.add_all(&path, trim(line.text), collector) {
+                Ok(true) => has_selected = true,
+                Ok(false) => collector.remark(Remark::Unselected, line.number),
                 Err(error) => collector.reject(line.number, reason(&error)),
             }
         }
     } else {
         collector.describe(format!("it is JSON, with entries at {written}"));
-        if selection.has_names {
-            selection.repeated = repeats::repeated_names(text);
-        }
-        match serde_json::from_slice(text) {
-            Ok(value) => has_selected = selection.add_all(&value, collector),
+        match selection.add_all(&path, text, collector) {
+            Ok(has_any) => has_selected = has_any,
             Err(error) => {
                 return collector.reject(
-                    u32::try_from(error.line()).unwrap_or(u32::MAX),
+                    u32::try_from(error.line().max(1)).unwrap_or(u32::MAX),
                     reason(&error),
                 );
             }
@@ -132,76 +113,82 @@ pub(super) fn read(text: &[u8], format: &Format, collector: &mut Collector<'_>) 
 }
 
 /// The member with a name. Like a table's column, it may differ in case and punctuation.
-fn member<'v>(object: &'v Map<String, Value>, name: &str) -> Option<&'v Value> {
-    object.get(name).or_else(|| {
-        let at = position(object.keys().map(String::as_bytes), name)?;
-        object.values().nth(at)
+fn member<'o>(object: &'o Object<'_>, name: &str) -> Option<Node<'o>> {
+    let exact = object.members().find(|member| member.name == Some(name));
+    exact.or_else(|| {
+        let names = object.members().filter_map(|member| member.name);
+        object
+            .members()
+            .nth(position(names.map(str::as_bytes), name)?)
     })
 }
 
+fn scalar_of(node: Node<'_>) -> Result<Value, String> {
+    if node.is_array() || node.is_object() {
+        return Err("its key or its value is a list or an object, not text or a number".to_owned());
+    }
+    Value::deserialize(node.value).map_err(|error| reason(&error))
+}
+
 /// A key or a value as text. `null` is empty.
-fn text_of(value: &Value) -> Result<Cow<'_, str>, String> {
+fn text_of(value: Value) -> String {
     match value {
-        Value::Null => Ok("".into()),
-        Value::String(text) => Ok(text.trim().into()),
-        Value::Bool(_) | Value::Number(_) => Ok(value.to_string().into()),
-        Value::Array(_) | Value::Object(_) => {
-            Err("its key or its value is a list or an object, not text or a number".to_owned())
-        }
+        Value::Null => String::new(),
+        Value::String(text) if text.trim().len() == text.len() => text,
+        Value::String(text) => text.trim().to_owned(),
+        other => other.to_string(),
     }
 }
 
 /// A key as text. A floating-point number is refused, since it may not print as it was written.
-fn key_of(value: &Value) -> Result<Cow<'_, str>, String> {
+fn key_of(node: Node<'_>) -> Result<Cow<'static, str>, String> {
+    let value = scalar_of(node)?;
     if value.is_f64() {
         return Err(
             "its key is a number that has lost its digits; write it as a string".to_owned(),
         );
     }
-    text_of(value)
+    Ok(text_of(value).into())
 }
 
 impl Selection<'_> {
-    /// Adds the entries of a value, and returns whether the path selects anything there.
-    fn add_all(&mut self, document: &Value, collector: &mut Collector<'_>) -> bool {
+    /// Adds the entries of a text, and returns whether the path selects anything there.
+    fn add_all(
+        &mut self,
+        path: &Path,
+        text: &[u8],
+        collector: &mut Collector<'_>,
+    ) -> serde_json::Result<bool> {
         let mut has_selected = false;
-        if self.has_names {
-            for node in self.path.query_located(document) {
-                let name = node.location().last().and_then(|last| last.as_name());
-                self.add(name, node.node(), collector);
-                if name.is_some_and(|name| self.repeated.contains(name)) {
-                    collector.remark(Remark::RepeatedName, self.entries);
-                }
-                has_selected = true;
+        path.select(Node::unnamed(serde_json::from_slice(text)?), &mut |node| {
+            has_selected = true;
+            let name = node.name.filter(|_| self.has_names);
+            // An array's items do not get its name as their key, so `$.*` reads
+            // `{"eu": ["ann", "bob"]}` as two bare keys.
+            if node.is_array() {
+                node.each_child(&mut |item| {
+                    self.add_one(item, collector);
+                    Ok(())
+                })?;
+            } else {
+                self.add_one(Node { name, ..node }, collector);
             }
-        } else {
-            for node in self.path.query(document) {
-                self.add(None, node, collector);
-                has_selected = true;
+            if name.is_some() && node.is_repeated {
+                collector.remark(Remark::RepeatedName, self.line.unwrap_or(self.entries));
             }
-        }
-        has_selected
+            Ok(())
+        })?;
+        Ok(has_selected)
     }
 
-    /// Adds a selected node, or each item of an array. Those items do not get the array's name as
-    /// their key, so `$.*` reads `{"eu": ["ann", "bob"]}` as two bare keys.
-    fn add(&mut self, name: Option<&str>, node: &Value, collector: &mut Collector<'_>) {
-        let Value::Array(items) = node else {
-            return self.add_one(name, node, collector);
-        };
-        for item in items {
-            self.add_one(None, item, collector);
-        }
-    }
-
-    fn add_one(&mut self, name: Option<&str>, node: &Value, collector: &mut Collector<'_>) {
+    fn add_one(&mut self, node: Node<'_>, collector: &mut Collector<'_>) {
         self.entries = self.entries.saturating_add(1);
         // Messages number a document's entries, and in JSON lines the lines.
         if self.line.is_none() {
             collector.count_entries();
         }
         let number = self.line.unwrap_or(self.entries);
-        match self.entry(name, node) {
+        match self.entry(node) {
             Ok(Entry { key, value }) => {
                 if node.is_object() && value.is_some() {
                     self.has_value = true;
@@ -214,21 +201,22 @@ impl Selection<'_> {
         }
     }
 
-    /// The key and the value of a node. `name` is the node's name in its object, if names are keys.
-    fn entry<'v>(&self, name: Option<&'v str>, node: &'v Value) -> Result<Entry<'v>, String> {
-        let format = self.format;
-        let Value::Object(object) = node else {
+    /// The key and the value of a node. The node has a name only if names are keys.
+    fn entry<'v>(&self, node: Node<'v>) -> Result<Entry<'v>, String> {
+        let (format, name) = (self.format, node.name);
+        if !node.is_object() {
             return Ok(match name {
                 Some(name) => Entry {
                     key: name.into(),
-                    value: Some(text_of(node)?),
+                    value: Some(text_of(scalar_of(node)?)),
                 },
                 None => Entry {
                     key: key_of(node)?,
                     value: None,
                 },
             });
-        };
+        }
+        let object = &Object::deserialize(node.value).map_err(|error| reason(&error))?;
         let key_name = format.key_column.as_deref().unwrap_or(&format.from);
         let mut key = match (member(object, key_name), name) {
             (Some(key), _) => key_of(key)?,
@@ -242,15 +230,18 @@ impl Selection<'_> {
         };
         // Members such as `start_ip` and `end_ip` make a range.
         if format.has_networks {
-            let is_end = |name: &String| are_ends(key_name.as_bytes(), name.as_bytes());
-            if let Some((_, Value::String(last))) = object.iter().find(|(name, _)| is_end(name)) {
+            let is_end = |name: &str| are_ends(key_name.as_bytes(), name.as_bytes());
+            let end = object
+                .members()
+                .find(|member| member.name.is_some_and(is_end));
+            if let Some(Ok(Value::String(last))) = end.map(scalar_of) {
                 key = format!("{key}-{last}").into();
             }
         }
         // Without the member, the key is bare if no rule reads values (`is_only_tested`) and
         // `column` asks for none. Otherwise the value is empty, which leaves the row out.
         let value = match member(object, format.column.as_deref().unwrap_or(&format.name)) {
-            Some(value) => Some(text_of(value)?),
+            Some(value) => Some(text_of(scalar_of(value)?)),
             None if format.is_only_tested && format.column.is_none() => None,
             None => Some("".into()),
         };
@@ -261,5 +252,5 @@ impl Selection<'_> {
 struct Entry<'v> {
     key: Cow<'v, str>,
     /// `None` for a bare key.
-    value: Option<Cow<'v, str>>,
+    value: Option<String>,
 }
