@@ -11,6 +11,7 @@
 // defines: use-2
 
 mod audit;
+mod bookmark;
 mod counters;
 mod customers;
 
@@ -30,6 +31,7 @@ use crate::reply::{KeyUsage, UsagePage};
 use crate::service::Response;
 use crate::service::error::ErrorCode;
 use crate::service::query::Query;
+use bookmark::{Bookmark, Subject};
 use counters::{Candidate, Counter};
 use customers::{Customer, Customers, Lookups};
 
@@ -79,6 +81,7 @@ impl<'a> Meters<'a> {
         Lookups {
             rules: self.admin.rules(),
             names: self.admin.events().map(|events| &**events.names()),
+            bookmark: None,
         }
     }
 
@@ -229,9 +232,7 @@ impl<'a> Meters<'a> {
     /// Writes one page of the export of lookup `name` into `usage`, and returns its other fields.
     ///
     /// `offset` counts customers in this order: the present ones, then those that left or changed.
-    /// Pages keep no state. So if `row_of` may drop repeated rows on this page, the shared counters
-    /// of the earlier pages are computed again. The audit scans the table for the whole export, so
-    /// only the first page has it.
+    /// The audit scans the table for the whole export, so only the first page has it.
     ///
     /// The row of a `fallback` comes on the last page. If the whole lookup fits one page and still
     /// gives no row, then no rule counts by its keys, which is an error. Only a list from a file or
@@ -247,29 +248,37 @@ impl<'a> Meters<'a> {
         let limits = self.limits(query)?;
         let mut gaps = self.gaps_before_rows(&limits);
         let selected = Vec::from_iter(limits.iter().filter_map(|limit| limit.rule));
-        let customers = Customers::of_rules(self.lookups(), &selected, name)?;
+        let earlier = Bookmark::take(offset, self.now.as_secs());
+        let lookups = Lookups {
+            bookmark: earlier.as_ref(),
+            ..self.lookups()
+        };
+        let customers = Customers::of_rules(self.admin.rules(), lookups, &selected, name)?;
         let limits = limits.into_iter();
         let rules = Vec::from_iter(limits.filter_map(|limit| self.candidate(limit, &customers)));
         let since_s = rules.iter().map(|rule| rule.since_s).min();
         let since_s = since_s.unwrap_or(self.now.as_secs());
-        let changed = customers.changed(since_s);
-        let all = || customers.present().chain(changed.iter().copied());
-        let present = usize::try_from(customers.entries.count()).unwrap_or(usize::MAX);
-        let may_repeat = self.period == Period::Previous || next > present && !changed.is_empty();
-        let mut listings = Vec::new();
-        for rule in rules {
-            let mut shared = BTreeSet::new();
-            if rule.is_shared && may_repeat {
-                shared.extend(self.keys_of(&rule, &customers, all().take(offset)));
+        let subject = Subject::of(self.admin.rules(), self.period, &customers, &rules);
+        let mut bookmark = Bookmark::resume(earlier, subject, &customers, since_s);
+        let (changed, cursor) = (&bookmark.changed, &mut bookmark.cursor);
+        let listings = rules.into_iter().zip(bookmark.shared.drain(..));
+        let mut listings = Vec::from_iter(listings.map(|(rule, shared)| Listing {
+            rule,
+            has_rows: false,
+            shared,
+        }));
+        // Only an invoice and the earlier counters of changed customers leave out repeated rows.
+        let may_repeat = self.period == Period::Previous || !changed.is_empty();
+        for skipped in cursor.advance(offset, &customers.entries, changed) {
+            for Listing { rule, shared, .. } in &mut listings {
+                if rule.is_shared && may_repeat {
+                    shared.extend(self.keys_of(rule, &customers, std::iter::once(skipped)));
+                }
             }
-            listings.push(Listing {
-                rule,
-                has_rows: false,
-                shared,
-            });
         }
-        let page = all().skip(offset).take(PAGE_KEYS);
+        let page = cursor.advance(next, &customers.entries, changed);
         self.write_rows(&mut listings, &customers, page, usage);
+        let present = usize::try_from(customers.entries.count()).unwrap_or(usize::MAX);
         let count = present + changed.len();
         if self.period == Period::Previous && next >= count {
             for listing in &mut listings {
@@ -296,6 +305,10 @@ impl<'a> Meters<'a> {
             gaps.of_sources(self.admin.rules(), &rule.limit);
         }
         let digest = self.digest_of(&customers, changed.len(), &listings);
+        if next < count {
+            bookmark.shared = Vec::from_iter(listings.into_iter().map(|listing| listing.shared));
+            bookmark.keep(self.now.as_secs());
+        }
         let has_source = list_of(customers.attribute).is_some();
         Ok(UsagePage {
             lookup: Some(name.to_owned()),

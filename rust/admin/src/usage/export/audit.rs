@@ -22,7 +22,7 @@ use gabion_rule::own_limits::limit_from;
 use gabion_rule::{Key, Mode};
 
 use super::counters::STRANGER;
-use super::{Candidate, Customers};
+use super::{Candidate, Customer, Customers};
 use crate::instance::Limit;
 use crate::usage::gaps::Gaps;
 use crate::usage::period::Period;
@@ -100,7 +100,8 @@ impl Meters<'_> {
 
     /// The counters of all present and former customers under a rule.
     fn all_keys_of(&self, rule: &Candidate<'_>, customers: &Customers<'_>) -> Vec<Key> {
-        let all = customers.present().chain(customers.changed(rule.since_s));
+        let changed = customers.changed(rule.since_s).into_iter();
+        let all = customers.present().chain(changed.map(Customer::Changed));
         self.keys_of(rule, customers, all)
     }
 

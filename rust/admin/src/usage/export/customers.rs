@@ -15,6 +15,7 @@ use gabion_rule::lists::{Snapshot, entries_of, is_lookup, list_of};
 use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{Rule, RuleTable};
 
+use super::bookmark::Bookmark;
 use crate::service::Response;
 use crate::service::error::{ErrorCode, hint};
 
@@ -24,6 +25,8 @@ pub(super) struct Lookups<'a> {
     pub(super) rules: &'a RuleTable,
     /// The entries that requests have used; `None` if the member records none.
     pub(super) names: Option<&'a Names>,
+    /// What an earlier page of the export has found.
+    pub(super) bookmark: Option<&'a Bookmark>,
 }
 
 /// The present and former entries of a lookup at one moment.
@@ -34,7 +37,7 @@ pub(super) struct Column<'a> {
     /// The present entries; `None` until the list has loaded.
     entries: Option<Arc<Snapshot>>,
     /// The entries that requests have used, and that the list no longer has.
-    pub(super) former: FormerEntries,
+    pub(super) former: Arc<FormerEntries>,
     /// Whether it has just the keys of the exported lookup.
     has_same_keys: OnceCell<bool>,
 }
@@ -48,8 +51,11 @@ impl<'a> Column<'a> {
             Tracked::of(lookups.rules, attribute),
             &entries,
         ) {
-            (Some(names), Some(tracked), Some(entries)) => names.former_entries(&tracked, entries),
-            _ => FormerEntries::default(),
+            (Some(names), Some(tracked), Some(entries)) => lookups
+                .bookmark
+                .and_then(|bookmark| bookmark.former_of(lookups.rules, &attribute.name, entries))
+                .unwrap_or_else(|| names.former_entries(&tracked, entries).into()),
+            _ => Arc::default(),
         };
         Column {
             name: &attribute.name,
@@ -58,6 +64,10 @@ impl<'a> Column<'a> {
             entries,
             former,
         }
+    }
+
+    pub(super) fn digest(&self) -> Option<u64> {
+        self.entries.as_ref().map(|entries| entries.digest())
     }
 
     /// The values that a key has had since a time, the latest first.
@@ -126,11 +136,11 @@ impl<'a> Customers<'a> {
     /// The customers of the lookup `name`. Each domain can have its own declaration of that name,
     /// so this fails unless all these rules see the same one. spec: attr-15
     pub(super) fn of_rules(
-        lookups: Lookups<'a>,
+        table: &'a RuleTable,
+        lookups: Lookups<'_>,
         rules: &[&Rule],
         name: &str,
     ) -> Result<Self, Response> {
-        let table = lookups.rules;
         let mut scopes = rules.iter().map(|rule| table.scope(rule));
         let first = scopes.find(|scope| scope.named(name).is_some());
         // A scope is the attributes that one domain sees. If no rule sees the lookup, it is sought
@@ -226,7 +236,7 @@ impl<'a> Customers<'a> {
     }
 
     /// The customers that have left, or whose value in any column has changed, since a time.
-    pub(super) fn changed(&self, since_s: u64) -> Vec<Customer<'_>> {
+    pub(super) fn changed(&self, since_s: u64) -> BTreeSet<&[u8]> {
         let mut by_attribute = BTreeMap::<&str, BTreeSet<&[u8]>>::new();
         // Going backwards carries a change to the keys that lead to it. If an organisation's plan
         // has changed, then so has each API key of that organisation.
@@ -237,7 +247,7 @@ impl<'a> Customers<'a> {
         }
         let mut keys = by_attribute.remove(self.from).unwrap_or_default();
         keys.retain(|key| self.has_had(key, since_s));
-        keys.into_iter().map(Customer::Changed).collect()
+        keys
     }
 }
 
