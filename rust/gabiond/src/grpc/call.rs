@@ -14,14 +14,15 @@ use h2::RecvStream;
 use h2::server::SendResponse;
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, USER_AGENT};
 use hyper::{HeaderMap, Request, Response};
-use prost::Message as _;
+use prost::encoding::{DecodeContext, decode_key};
+use prost::{DecodeError, Message as _};
 use tonic::Status;
 use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap, MetadataValue};
 
 use super::deadline::TIMEOUT;
 use super::{Client, Server};
 use crate::leases::lease_of;
-use crate::limits::METADATA_VALUE_BYTES;
+use crate::limits::{DESCRIPTORS_MAX, METADATA_VALUE_BYTES};
 use crate::net::Failure;
 use crate::protocol::{RateLimitRequest, RateLimitResponse};
 use crate::service::{Service, Waiting};
@@ -202,7 +203,7 @@ impl Call {
         if is_compressed {
             message = self.decompress(&message, limit)?;
         }
-        RateLimitRequest::decode(message).map_err(|error| Unread::Malformed(error.to_string()))
+        decode(message).map_err(|error| Unread::Malformed(error.to_string()))
     }
 
     #[cold]
@@ -284,4 +285,16 @@ impl Call {
         stream.send_data(data.into(), false)?;
         stream.send_trailers(trailers)
     }
+}
+
+/// Decodes a request field by field. One more descriptor than the limit is enough to deny the call,
+/// so no further ones take memory.
+fn decode(mut message: Bytes) -> Result<RateLimitRequest, DecodeError> {
+    let mut request = RateLimitRequest::default();
+    while message.has_remaining() {
+        let (tag, wire_type) = decode_key(&mut message)?;
+        request.merge_field(tag, wire_type, &mut message, DecodeContext::default())?;
+        request.descriptors.truncate(DESCRIPTORS_MAX as usize + 1);
+    }
+    Ok(request)
 }

@@ -9,7 +9,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use serde_json::Error;
 
-use super::value::Scalar;
+use super::value::{Descriptors, Scalar};
 use crate::protocol::{
     Entry, RateLimitDescriptor, RateLimitOverride, RateLimitRequest, RateLimitUnit,
 };
@@ -18,7 +18,7 @@ use crate::protocol::{
 #[serde(deny_unknown_fields)]
 struct WrittenRequest {
     domain: Option<String>,
-    descriptors: Option<Vec<WrittenDescriptor>>,
+    descriptors: Option<Descriptors<WrittenDescriptor>>,
     #[serde(alias = "hitsAddend")]
     hits_addend: Option<Integer<u32>>,
 }
@@ -108,7 +108,10 @@ pub(super) fn read(
 ) -> Result<RateLimitRequest, Error> {
     let written: WrittenRequest = serde_json::from_slice(body)?;
     let domain = Bytes::from(written.domain.unwrap_or_default());
-    let descriptors = written.descriptors.unwrap_or_default().into_iter();
+    let descriptors = written
+        .descriptors
+        .map_or_default(|list| list.0)
+        .into_iter();
     let descriptors = descriptors.map(|one| one.convert(|fitted| fits_rule(&domain, fitted)));
     Ok(RateLimitRequest {
         descriptors: descriptors.collect(),
@@ -168,6 +171,19 @@ mod tests {
 
     use super::*;
     use crate::protocol::message_descriptor;
+
+    #[test]
+    fn descriptors_past_the_limit_are_not_kept() {
+        let body = format!(
+            r#"{{"descriptors":[{}{{}}],"domain":"api"}}"#,
+            "{},".repeat(20_000)
+        );
+        let request = super::read(body.as_bytes(), |_, _| false).unwrap();
+        assert_eq!(
+            (request.descriptors.len(), &*request.domain),
+            (4_097, &b"api"[..])
+        );
+    }
 
     #[test]
     fn it_reads_what_protobuf_s_own_mapping_reads() {

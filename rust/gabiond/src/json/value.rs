@@ -1,9 +1,40 @@
-//! The values of entries and attributes in JSON, and text in replies.
+//! The values of entries and attributes in JSON, their lists, and text in replies.
 
 use bytes::Bytes;
-use serde::de::{Error as _, Visitor};
+use serde::de::{Error as _, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
+
+use crate::limits::DESCRIPTORS_MAX;
+
+/// The descriptors of a call. One more than the limit is enough to deny the call, so no further
+/// ones take memory.
+pub(crate) struct Descriptors<T>(pub(crate) Vec<T>);
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Descriptors<T> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_seq(Descriptors(Vec::new()))
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for Descriptors<T> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a sequence")
+    }
+
+    fn visit_seq<S: SeqAccess<'de>>(mut self, mut list: S) -> Result<Self::Value, S::Error> {
+        while let Some(descriptor) = list.next_element()? {
+            self.0.push(descriptor);
+            if self.0.len() > DESCRIPTORS_MAX as usize {
+                IgnoredAny.visit_seq(list)?;
+                break;
+            }
+        }
+        Ok(self)
+    }
+}
 
 /// Text, a number or a boolean; `None` for null.
 ///

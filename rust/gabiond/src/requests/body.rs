@@ -6,7 +6,7 @@ use std::fmt;
 use serde::de::{Error as _, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use crate::json::value::Scalar;
+use crate::json::value::{Descriptors, Scalar};
 use crate::protocol::Entry;
 
 /// The body of `/check`.
@@ -126,11 +126,8 @@ impl<'de> Visitor<'de> for SetsVisitor {
         Ok(vec![Attributes(entries)])
     }
 
-    fn visit_seq<S: SeqAccess<'de>>(self, mut list: S) -> Result<Self::Value, S::Error> {
-        let mut sets = Vec::new();
-        while let Some(attributes) = list.next_element()? {
-            sets.push(attributes);
-        }
+    fn visit_seq<S: SeqAccess<'de>>(self, list: S) -> Result<Self::Value, S::Error> {
+        let Descriptors(sets) = Descriptors(Vec::new()).visit_seq(list)?;
         Ok(sets)
     }
 }
