@@ -182,8 +182,10 @@ impl Batch {
         banned: &mut Banned,
         now: ClusterTime,
     ) {
-        let mut outcomes = self.charges.iter().map(|charge| charge.verdict.outcome);
-        if outcomes.any(|outcome| outcome == Outcome::Denied) {
+        let may_strike = |(check, charge): (&Check, &Charge)| {
+            charge.verdict.outcome == Outcome::Denied && check.ban == BanState::Clear
+        };
+        if self.checks.iter().zip(&self.charges).any(may_strike) {
             self.strike(store, &[], banned, now);
         }
         if !banned.0.is_empty() {

@@ -6,7 +6,7 @@ use gabion_admit::exact::Ruling;
 use gabion_admit::{Outcome, Verdict};
 use gabion_rule::{ClusterTime, Counted, Holds, Mode};
 use gabion_table::limits::CHARGES_MAX;
-use gabion_table::{Charge, FailOpen, Mem, Table};
+use gabion_table::{Charge, FailOpen, Table};
 
 use super::bans::BanState;
 use super::exact::overrule;
@@ -140,20 +140,14 @@ impl Batch {
     fn decide_with_bans(&mut self, store: &impl Store, zone: u16, now: ClusterTime) -> bool {
         let (mut banned, is_banned) = self.find_bans(store, now);
         let denied = match store.counters(zone) {
-            Some(table) if is_banned => self.refuse(table, now),
+            Some(table) if is_banned => {
+                table.refuse(&mut self.charges, now);
+                true
+            }
             _ => in_zone(store, zone, &mut self.charges, now),
         };
         self.conclude_bans(store, &mut banned, now);
         denied
-    }
-
-    /// Finds the verdicts of a request that is denied whatever its counters show, and charges only
-    /// its overdrafts. Returns true.
-    pub(super) fn refuse(&mut self, table: &Table<impl Mem>, now: ClusterTime) -> bool {
-        if table.read_all(&mut self.charges, now).is_none() {
-            table.withdraw_all(&mut self.charges, now);
-        }
-        true
     }
 
     /// Decides a request that one table call cannot, as with a metered check, and consumes the
@@ -161,7 +155,14 @@ impl Batch {
     #[inline(never)]
     fn decide_slowly(&mut self, store: &impl Store, now: ClusterTime) -> bool {
         let rulings = std::mem::take(&mut self.rulings);
-        let (mut banned, is_banned) = self.find_bans(store, now);
+        let has_bans = self
+            .checks
+            .iter()
+            .any(|check| check.ban != BanState::Off || check.is_refused());
+        let (mut banned, is_banned) = match has_bans {
+            true => self.find_bans(store, now),
+            false => Default::default(),
+        };
         let refused = is_banned || rulings.iter().any(|(_, r)| matches!(r, Ruling::Denied(_)));
         if !self.takes_slots {
             // This adapter will not report the real cost, so each estimate is charged now.
@@ -177,7 +178,9 @@ impl Batch {
         });
         // Strikes go by the local verdicts, so they come before the owners' verdicts replace them.
         // Bans are applied last, since they override both.
-        self.strike(store, &rulings, &mut banned, now);
+        if has_bans {
+            self.strike(store, &rulings, &mut banned, now);
+        }
         overrule(&rulings, &self.checks, &mut self.charges, denied);
         banned.apply(&mut self.charges, now);
         denied

@@ -11,7 +11,7 @@ use gabion_admit::exact::Hold;
 use gabion_admit::limits::SECOND_NS;
 use gabion_admit::{Outcome, Reading, Verdict};
 use gabion_rule::own_limits::rows::Tally;
-use gabion_rule::{ClusterTime, Holds, Key, Mode};
+use gabion_rule::{ClusterTime, Counted, Holds, Key, Mode};
 use gabion_table::in_flight::{InUse, Refusal, Slot, Want};
 use gabion_table::{Charge, FailOpen, Mem, Overdraft, Table};
 use smallvec::SmallVec;
@@ -69,11 +69,19 @@ impl Check {
     /// has had a refund, all its checks do, since any of its keys may have refunds to subtract.
     #[inline(always)]
     pub(super) fn is_metered(&self, store: &impl Store) -> bool {
-        self.full_limit > 0
+        self.full_limit > 0 && !self.is_plain_settlement()
             || self.refund
             || store
                 .counters(self.zone)
                 .is_some_and(|table| table.has_refunds(self.index))
+    }
+
+    /// Whether it is the real cost of a reservation, in single hits. That cannot be denied, so what
+    /// other requests hold does not matter to it.
+    #[inline(always)]
+    fn is_plain_settlement(&self) -> bool {
+        let is_settlement = self.counted == Counted::Late && self.meter.holds == Holds::Reservation;
+        is_settlement && self.meter.unit == 1 && self.scale == 0 && !self.is_large()
     }
 
     /// The hits in one unit of its slots and reservations.
@@ -222,6 +230,10 @@ impl<'s, M: Mem> Offsets<'s, M> {
     fn read(&mut self, now: ClusterTime) {
         let index = self.check.index;
         let row = self.row();
+        // Single hits leave no remainders, and a rule's first further row sets its flag of refunds.
+        if self.unit == 1 && self.tally == Tally::Ordinary && !self.table.has_refunds(index) {
+            return;
+        }
         self.refunded = self.table.refunded(index, row, now);
         let beside = self.check.hits_beside(self.tally, self.table, now);
         let charged_rest = self.table.remainder(index, row, now);
@@ -459,7 +471,9 @@ pub(super) fn run<S: Store>(
         }
     };
     let mut all = SmallVec::<[Offsets<'_, S::Mem>; 8]>::new();
-    add_offsets(&mut all, true);
+    if checks.iter().any(|check| check.refund) {
+        add_offsets(&mut all, true);
+    }
     let (sight, is_real) = match action {
         Action::Preview(sight) => (sight, false),
         Action::Decide { .. } => (Sight::Own, true),
@@ -490,14 +504,19 @@ pub(super) fn run<S: Store>(
                 if !refused {
                     for offsets in &mut all {
                         let reading = charges[offsets.position].verdict.reading;
-                        taken.extend(offsets.take(store, reading));
-                        charges[offsets.position] = offsets.charge(sight);
+                        let before = offsets.in_use;
+                        if let Some(slot) = offsets.take(store, reading) {
+                            taken.push(slot);
+                        }
+                        if offsets.in_use != before {
+                            charges[offsets.position] = offsets.charge(sight);
+                        }
                     }
                 }
             }
             let denied = in_two_passes(store, checks, charges, refused, now);
             match (slots, store.slots()) {
-                (Some(slots), _) if !denied => slots.extend(taken),
+                (Some(slots), _) if !denied => taken.iter().for_each(|slot| slots.push(*slot)),
                 (_, Some(table)) => {
                     for slot in taken {
                         table.release(slot);

@@ -128,7 +128,10 @@ impl Batch {
         let (mut banned, is_banned) = self.find_bans(store, now);
         let denied = match is_banned {
             true if needs.slots => return None,
-            true => self.refuse(table, now),
+            true => {
+                table.refuse(&mut self.charges, now);
+                true
+            }
             false => decide(self)?,
         };
         self.conclude_bans(store, &mut banned, now);

@@ -100,20 +100,41 @@ impl<M: Mem> Table<M> {
         verdict.reading
     }
 
+    /// Finds the verdicts of a request that is denied whatever its counters show, and charges only
+    /// its overdrafts.
+    #[inline]
+    pub fn refuse(&self, charges: &mut [Charge], now: ClusterTime) {
+        // A banned client's window is usually full.
+        if let [only] = charges
+            && let Some(sub) = self.sub_of_simple(only, now)
+            && let Found::Row(spot) = self.look_up(sub, only.key)
+            && self.decide_fast(sub, spot, only, false, now).is_some()
+        {
+            return;
+        }
+        if self.read_all(charges, now).is_none() {
+            self.withdraw_all(charges, now);
+        }
+    }
+
+    /// The sub-table of a charge that is enforced and has hits to record.
+    #[inline(always)]
+    fn sub_of_simple(&self, charge: &Charge, now: ClusterTime) -> Option<&Sub> {
+        let enforced = charge.mode == Mode::Enforce && charge.overdraft.is_none();
+        let records = charge.hits > 0 && charge.peek <= charge.hits;
+        self.sub(charge.rule)
+            .filter(|_| enforced && records && is_plausible(now))
+    }
+
     /// A single charge needs no first phase, if it is enforced and has hits to record.
     #[inline(always)]
     fn decide_one(&self, charge: &mut Charge, now: ClusterTime) -> Decision {
-        let enforced = charge.mode == Mode::Enforce && charge.overdraft.is_none();
-        let records = charge.hits > 0 && charge.peek <= charge.hits;
-        let sub = match self.sub(charge.rule) {
-            Some(sub) if enforced && records && is_plausible(now) => sub,
-            _ => {
-                return on_copy(charge, |copy| self.decide_many(slice::from_mut(copy), now));
-            }
+        let Some(sub) = self.sub_of_simple(charge, now) else {
+            return on_copy(charge, |copy| self.decide_many(slice::from_mut(copy), now));
         };
         let found = self.look_up(sub, charge.key);
         if let Found::Row(spot) = found
-            && let Some(outcome) = self.decide_fast(sub, spot, charge, now)
+            && let Some(outcome) = self.decide_fast(sub, spot, charge, true, now)
         {
             return sole_decision(charge, outcome);
         }
@@ -153,7 +174,7 @@ impl<M: Mem> Table<M> {
     /// The first phase of [`Table::decide`]: reads every counter, and returns the denial if one of
     /// them has no room. Otherwise the caller goes on with [`Table::reserve_all`], or refuses the
     /// request for a reason of its own with [`Table::withdraw_all`].
-    // `inline(never)` would let the nginx module share a copy that is optimised for size.
+    #[inline(never)]
     pub fn read_all(&self, charges: &mut [Charge], now: ClusterTime) -> Option<Decision> {
         // A bit for each rule so far. Only two charges of one rule can be to the same counter.
         let mut rules = 0u64;

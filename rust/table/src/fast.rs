@@ -74,16 +74,18 @@ impl<M: Mem> Table<M> {
         sub: &Sub,
         spot: Spot,
         charge: &mut Charge,
+        may_admit: bool,
         now: ClusterTime,
     ) -> Option<Outcome> {
         match &sub.fast {
             // Constant formats, so that shifts are constants.
             Some(plan) if charge.limit.is_none() && plan.limit < NARROW_LIMIT => {
-                self.decide_fixed(sub, plan, NARROW, spot, charge, now)
+                self.decide_fixed(sub, (plan, NARROW), spot, charge, may_admit, now)
             }
             Some(plan) if charge.limit.is_none() => {
-                self.decide_fixed(sub, plan, WIDE, spot, charge, now)
+                self.decide_fixed(sub, (plan, WIDE), spot, charge, may_admit, now)
             }
+            _ if !may_admit => None,
             _ => {
                 let fit = self.fit(sub, spot, charge.hits, charge.limit, now)?;
                 self.commit(sub, spot, fit.head, charge.hits, now)?;
@@ -99,10 +101,10 @@ impl<M: Mem> Table<M> {
     fn decide_fixed(
         &self,
         sub: &Sub,
-        plan: &WindowPlan,
-        fmt: HeadFormat,
+        (plan, fmt): (&WindowPlan, HeadFormat),
         spot: Spot,
         charge: &mut Charge,
+        may_admit: bool,
         now: ClusterTime,
     ) -> Option<Outcome> {
         let Probe {
@@ -124,6 +126,9 @@ impl<M: Mem> Table<M> {
             let reading = plan.reading_within(before, into_ns);
             charge.verdict = Verdict::denied(reading, plan.bucket_ns - into_ns);
             return Some(Outcome::Denied);
+        }
+        if !may_admit {
+            return None;
         }
         if self.mem.planted(Fault::MarkBeforeReserve) {
             self.mark_dirty(line_index);

@@ -88,6 +88,12 @@ pub struct Table<M: Mem> {
     denied: OnceLock<Arc<DeniedKeys>>,
 }
 
+/// Compiles the decision in this crate, which is always optimised for speed. Later crates share the
+/// first copy of an `#[inline(never)]` function, and the nginx module builds most crates for size.
+#[used]
+static DECIDE: fn(&Table<RawMem>, &mut [Charge], gabion_rule::ClusterTime) -> Decision =
+    Table::decide;
+
 impl Table<RawMem> {
     /// A table in zeroed private memory of at most `bytes`. Its layout has a *front*, a small
     /// region that keys fill first, so that few keys make few pages resident.

@@ -237,3 +237,19 @@ fn metric_values_gives_each_value_its_series_without_sampling() {
         assert!(metrics.contains(&line), "{line}{metrics}");
     }
 }
+
+#[test]
+fn the_rules_that_an_index_passes_over_still_count_as_left_out() {
+    let of_path = |n| format!("name: r{n}, burst: 100, by: key, only_if: [{{path: '/r{n}/*'}}]");
+    let rules = Vec::from_iter((0..12).map(of_path));
+    let rules = Vec::from_iter(rules.iter().map(String::as_str));
+    let limiter = builder(&rules).build().unwrap();
+    for path in ["/r1/a", "/r1/b", "/R11/c", "/r2/d", "/other"] {
+        assert!(limiter.check(&[("key", "k"), ("path", path)]).is_allowed());
+    }
+    let metrics = limiter.metrics();
+    for (rule, count) in [(0, 5), (1, 3), (2, 4), (11, 4)] {
+        let line = format!(r#"_left_out_total{{domain="d",rule="r{rule}",why="only_if"}} {count}"#);
+        assert!(metrics.contains(&line), "{line} in {metrics}");
+    }
+}

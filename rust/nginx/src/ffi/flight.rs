@@ -420,10 +420,12 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
             for &index in &inputs.cached {
                 self.value(Variable::Attribute(index));
             }
-            copies.of_uri.extend(inputs.copied.iter().filter_map(copy));
-            copies
-                .assigned
-                .extend(inputs.assigned.iter().filter_map(copy));
+            for index in &inputs.copied {
+                copies.of_uri.extend(copy(index));
+            }
+            for index in &inputs.assigned {
+                copies.assigned.extend(copy(index));
+            }
             if inputs.is_cost_copied {
                 let cost = self.value(Variable::Cost(check.rule)).and_then(cost::parse);
                 copies.costs.extend(cost.map(|cost| (check.rule, cost)));

@@ -265,6 +265,9 @@ impl<'r> Context<'r> {
             Status::Passed if is_silent => code::DECLINED,
             _ => self.respond(answer, in_headers),
         };
-        delay.map_or(result, |delay| self.delay(delay))
+        match delay {
+            Some(delay) => self.delay(delay),
+            None => result,
+        }
     }
 }

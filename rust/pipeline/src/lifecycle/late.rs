@@ -340,6 +340,11 @@ impl Pending {
     /// A check that holds nothing is also spared if its rule's conditions exclude this status.
     fn charges_status(&self, status: &[u8], host: &impl Host) -> bool {
         let catalog = host.catalog();
+        // Most responses are not charged, and most rules are where they were.
+        let is_in_place = catalog.counter_name(self.rule) == Some(self.part.name);
+        if is_in_place && !catalog.charges(self.rule, status) {
+            return false;
+        }
         let Some(check) = catalog.check_of(&self.part, self.rule) else {
             return true;
         };

@@ -3,6 +3,7 @@
 
 use std::cell::{Cell, OnceCell};
 use std::hint::cold_path;
+use std::mem::ManuallyDrop;
 use std::net::{IpAddr, Ipv4Addr};
 
 use arrayvec::ArrayVec;
@@ -116,6 +117,19 @@ impl<'r, S: Source<'r>> Resolver<'r, S> {
         let mut resolver = Self::without_cells(bound, source);
         resolver.add_cells();
         f(&resolver)
+    }
+
+    /// [`Resolver::client_address`] for a caller that needs no other attribute.
+    #[inline(always)]
+    pub fn only_client_address(bound: &'r BoundAttributes, source: &'r S) -> Option<IpAddr> {
+        // A resolver without cells that reads no path owns nothing, so it need not be dropped.
+        let resolver = ManuallyDrop::new(Self::without_cells(bound, source));
+        let (_, inputs, trusted) = resolver.first_client(bound.attributes().unscoped())?;
+        let [AttributeRef::Source(peer), AttributeRef::Source(forwarded)] = inputs else {
+            return Self::with(bound, source, Self::client_address);
+        };
+        let hop = resolver.client([peer, forwarded], trusted, |index| source.found(index));
+        Some(hop.ok()?.address)
     }
 
     #[inline(always)]

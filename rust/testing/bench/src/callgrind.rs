@@ -31,10 +31,23 @@ pub(crate) fn instrument(pid: u32, state: &str) -> Result<(), BenchError> {
     Ok(())
 }
 
+/// Writes a profile of what a process does during `work`. The profiles are numbered from 1.
+pub(crate) fn dump_after<T>(
+    pid: u32,
+    work: impl FnOnce() -> Result<T, BenchError>,
+) -> Result<T, BenchError> {
+    let control =
+        |order: &str| output(Command::new("callgrind_control").args([order, &pid.to_string()]));
+    control("-z")?;
+    let result = work()?;
+    control("-d")?;
+    Ok(result)
+}
+
 /// What one request takes.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Work {
-    instructions: f64,
+    pub(crate) instructions: f64,
     /// Those of the first-level caches, for code and data.
     misses: f64,
 }

@@ -2,6 +2,7 @@
 
 use crate::BenchError;
 use crate::nginx::{self, NginxOptions};
+use crate::policies::{self, Subject};
 use crate::report::{Bar, Figure, Report};
 use crate::served::envoy;
 
@@ -38,12 +39,30 @@ const OF_NGINX: [Record; 5] = [
     ("added by gabion_limit_req, keys returned", 1_620.0, None),
 ];
 
+/// The seeds of the drawn policies that have a record.
+const SEEDS: [u64; 3] = [1, 2, 3];
+
+const POLICIES_IN_NGINX: [Record; 0] = [];
+
+const POLICIES_IN_ENVOY: [Record; 0] = [];
+
 /// Counts both modules under callgrind.
 pub async fn run(options: &NginxOptions, report: &mut Report) {
     let figures = nginx::site_instructions(options).await;
     report.take("nginx", figures.and_then(|all| held_to(&OF_NGINX, all)));
     let figures = envoy::instructions().await;
     report.take("Envoy", figures.and_then(|all| held_to(&OF_ENVOY, all)));
+    for (name, subject, records) in [
+        (
+            "policies in nginx",
+            Subject::Nginx(options),
+            &POLICIES_IN_NGINX,
+        ),
+        ("policies in Envoy", Subject::Envoy, &POLICIES_IN_ENVOY),
+    ] {
+        let figures = policies::recorded(subject, &SEEDS).await;
+        report.take(name, figures.and_then(|all| held_to(records, all)));
+    }
 }
 
 /// Gives the recorded figures their bars, and takes any other bar away.

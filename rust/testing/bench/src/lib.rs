@@ -14,6 +14,7 @@ mod error;
 pub mod gossip;
 pub mod limits;
 pub mod nginx;
+pub mod policies;
 pub mod replay;
 pub mod report;
 mod rig;

@@ -8,6 +8,7 @@ use clap::{Args, Parser, Subcommand};
 use gabion_bench::core::{self, CoreOptions, keys};
 use gabion_bench::gossip;
 use gabion_bench::nginx::{self, NginxOptions};
+use gabion_bench::policies::{self, Subject};
 use gabion_bench::report::Report;
 use gabion_bench::served::{self, ServedOptions, envoy, owners, ratio, versus};
 use gabion_bench::{BenchError, cost, limits, replay};
@@ -76,6 +77,18 @@ enum Suite {
     Nginx(NginxArguments),
     /// What both modules add to a request, against the counts on record.
     Cost(NginxArguments),
+    /// Drawn policies in both modules and in gabiond, against the sum of their rules.
+    Policies {
+        /// `--only` names one of nginx, envoy and gabiond.
+        #[command(flatten)]
+        nginx: NginxArguments,
+        /// Each draws one policy.
+        #[arg(long, value_delimiter = ',', default_value = "1,2,3")]
+        seeds: Vec<u64>,
+        /// Keep callgrind's profiles in this folder.
+        #[arg(long, value_name = "FOLDER")]
+        profiles: Option<PathBuf>,
+    },
     /// Replication: bursts, lag, loss, many keys, healing; scenarios as JSON.
     Gossip(GossipArguments),
     /// `gabiond replay` against GoAccess, and on a tenth of the log.
@@ -181,7 +194,11 @@ fn work(suite: Suite) -> Result<ExitCode, BenchError> {
         Suite::WorkHash { n } => println!("{}", core::decision::hash_work(n)),
         Suite::WorkGarbage { kind, n } => println!("{}", core::garbage::work(&kind, n)?),
         Suite::Core { .. } | Suite::Gabiond { .. } | Suite::Versus { .. } | Suite::Cost(_) => {}
-        Suite::Envoy { .. } | Suite::Nginx(_) | Suite::Gossip(_) | Suite::Replay { .. } => {}
+        Suite::Policies { .. }
+        | Suite::Envoy { .. }
+        | Suite::Nginx(_)
+        | Suite::Gossip(_)
+        | Suite::Replay { .. } => {}
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -241,6 +258,23 @@ fn run(arguments: Arguments) -> Result<ExitCode, BenchError> {
             runtime()?.block_on(nginx::run_against(&options, baseline.as_deref(), report));
         }
         Suite::Cost(arguments) => runtime()?.block_on(cost::run(&arguments.options()?, report)),
+        Suite::Policies {
+            nginx,
+            seeds,
+            profiles,
+        } => {
+            let options = nginx.options()?;
+            for (name, subject) in [
+                ("nginx", Subject::Nginx(&options)),
+                ("envoy", Subject::Envoy),
+                ("gabiond", Subject::Gabiond(&gabiond)),
+            ] {
+                if nginx.only.as_deref().is_none_or(|only| only == name) {
+                    let figures = policies::drawn(subject, &seeds, profiles.as_deref());
+                    report.take(name, runtime()?.block_on(figures));
+                }
+            }
+        }
         Suite::Gossip(arguments) => {
             let json = json.take(); // it has its own JSON format
             runtime()?.block_on(run_gossip(arguments, gabiond, json, report))?;

@@ -402,7 +402,7 @@ impl<'a, R: RequestContext> Evaluator<'a, R> {
         let attributes = self.catalog.table.attributes();
         // Returns `None` if the policy has no `client_address`.
         attributes.client_name()?;
-        Resolver::with(attributes, &Unbounded(self), Resolver::client_address)
+        Resolver::only_client_address(attributes, &Unbounded(self))
     }
 
     /// Implements [`gabion_pipeline::Store::client`]: the client, if it is among the banned and

@@ -400,3 +400,16 @@ fn remote_address_is_the_client_unless_the_site_defines_that_variable() {
         assert_eq!(statuses, [200, second, 429], "{map}");
     }
 }
+
+#[test]
+fn the_rules_that_an_index_passes_over_still_count_as_left_out() {
+    let of_path =
+        |n| format!("- {{name: r{n}, by: peer, rate: 1000r/w, only_if: [{{path: '/r{n}/*'}}]}}\n");
+    let policy = format!("limits:\n{}", String::from_iter((0..12).map(of_path)));
+    let nginx = start(&policy, "gabion_domain api;", &format!("location / {{ {FILE} }}"));
+    for path in ["/r1/a", "/r1/b", "/R11/c", "/r2/d", "/other"] {
+        assert_eq!(nginx.get(path).status, 200);
+    }
+    let left_out = || ["r0", "r1", "r2", "r11"].map(|rule| nginx.count(rule, "only_if"));
+    wait_for("the counts", || left_out() == [5, 3, 4, 4]);
+}

@@ -4,8 +4,7 @@
 //! length, which excludes start-up and shutdown. A rule's cost is its location's minus that of a
 //! location without a limiter.
 //!
-//! The heap's layout moves the counts by about 200 instructions. The rules of these locations only
-//! count, which is the fast path; a rule with `ban` does more.
+//! The heap's layout moves the counts by about 200 instructions.
 
 use gabion_testkit::Scratch;
 use gabion_testkit::raw::Connection;

@@ -18,6 +18,7 @@ mod server;
 use std::path::{Path, PathBuf};
 
 pub(crate) use policies::instructions as site_instructions;
+pub(crate) use server::{Launch, Server};
 
 use crate::report::Report;
 

@@ -16,15 +16,15 @@ use crate::limits::NGINX_CONNECTIONS;
 use crate::{BenchError, system};
 
 /// A running nginx. Its master and workers end with it.
-pub(super) struct Server {
-    pub(super) addr: SocketAddr,
+pub(crate) struct Server {
+    pub(crate) addr: SocketAddr,
     process: Process,
     pub(super) dir: RunDir,
 }
 
 /// How nginx is run.
 #[derive(Clone, Copy)]
-pub(super) enum Launch<'a> {
+pub(crate) enum Launch<'a> {
     /// As a master with this many workers.
     Workers(usize),
     /// As one process, under a program with these arguments.
@@ -33,7 +33,7 @@ pub(super) enum Launch<'a> {
 
 impl Server {
     /// Starts one with these rules in `http` and these locations.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         options: &NginxOptions,
         mode: Launch<'_>,
         rules: &str,
@@ -81,7 +81,7 @@ impl Server {
     }
 
     /// Process id of its master.
-    pub(super) fn master(&self) -> u32 {
+    pub(crate) fn master(&self) -> u32 {
         self.process.id()
     }
 

@@ -8,7 +8,7 @@
 mod limiter;
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use gabion_testkit::envoy::{self, Envoy};
@@ -20,7 +20,7 @@ use gabion_testkit::raw::Connection;
 use gabion_testkit::upstream::Upstream;
 use gabion_testkit::wait::retry;
 use gabion_testkit::{RunDir, Scratch, http, port};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::ratio::one_rule;
 use super::{ServedOptions, churn, teams, versus};
@@ -53,11 +53,36 @@ struct Variant {
     _dir: RunDir,
 }
 
+/// Starts an Envoy with one worker as an argument of `wrapper`. Its files go into `dir`.
+pub(crate) async fn launch_under(
+    mut wrapper: Command,
+    bootstrap: &Value,
+    dir: &Path,
+) -> Result<Envoy, BenchError> {
+    let file = dir.join("envoy.json");
+    std::fs::write(&file, bootstrap.to_string())?;
+    let plain = envoy::command(&envoy::find()?, &file);
+    wrapper.arg(plain.get_program()).args(plain.get_args());
+    wrapper.envs(
+        plain
+            .get_envs()
+            .filter_map(|(name, value)| Some((name, value?))),
+    );
+    wrapper.args([
+        "--concurrency",
+        "1",
+        "--disable-hot-restart",
+        "-l",
+        "warning",
+    ]);
+    Ok(envoy::launch(wrapper, dir).await?)
+}
+
 impl Variant {
     /// Starts Envoy as an argument of `wrapper`.
     async fn start(
         (name, limiter): (&'static str, Limiter),
-        mut wrapper: Command,
+        wrapper: Command,
         upstream: &Upstream,
     ) -> Result<Variant, BenchError> {
         let dir = RunDir::new("gabion-envoy")?;
@@ -69,26 +94,11 @@ impl Variant {
         );
         let routes = [config::route("/", "")];
         let listener = config::listener(ANY_PORT, limiter.filter.as_slice(), &routes, json!({}));
-        let file = dir.path().join("envoy.json");
-        std::fs::write(&file, config::bootstrap(&[listener], &clusters).to_string())?;
-        let plain = envoy::command(&envoy::find()?, &file);
-        wrapper.arg(plain.get_program()).args(plain.get_args());
-        wrapper.envs(
-            plain
-                .get_envs()
-                .filter_map(|(name, value)| Some((name, value?))),
-        );
-        wrapper.args([
-            "--concurrency",
-            "1",
-            "--disable-hot-restart",
-            "-l",
-            "warning",
-        ]);
+        let bootstrap = config::bootstrap(&[listener], &clusters);
         Ok(Variant {
             name,
             limiter,
-            envoy: envoy::launch(wrapper, dir.path()).await?,
+            envoy: launch_under(wrapper, &bootstrap, dir.path()).await?,
             sent: 0,
             costs: Vec::new(),
             _dir: dir,

@@ -1,0 +1,103 @@
+//! The instructions that a rule's options, new clients and whole policies add to a request.
+
+mod cases;
+mod hosts;
+
+use std::path::{Path, PathBuf};
+
+use gabion_testkit::Scratch;
+
+use crate::BenchError;
+use crate::callgrind::{self, Work};
+use crate::report::{Bar, Figure};
+use cases::{Case, REQUESTS, Traffic};
+pub use hosts::Subject;
+
+/// Counts the fixed cases, and the policies of these seeds.
+pub(crate) async fn recorded(
+    subject: Subject<'_>,
+    seeds: &[u64],
+) -> Result<Vec<Figure>, BenchError> {
+    let mut cases = cases::fixed();
+    cases.extend(seeds.iter().copied().map(cases::drawn));
+    let added = count(subject, &cases, None).await?;
+    Ok(Vec::from_iter(
+        cases
+            .iter()
+            .zip(added)
+            .map(|(case, added)| figure(subject, case, added)),
+    ))
+}
+
+/// Counts the policy of each seed, and each of its rules alone. `profiles` is a folder that keeps
+/// callgrind's profiles.
+///
+/// # Errors
+/// The subject does not run, or gives a wrong verdict.
+pub async fn drawn(
+    subject: Subject<'_>,
+    seeds: &[u64],
+    profiles: Option<&Path>,
+) -> Result<Vec<Figure>, BenchError> {
+    let policies = Vec::from_iter(seeds.iter().copied().map(cases::drawn));
+    let mut cases = policies.clone();
+    cases.extend(policies.iter().flat_map(Case::parts));
+    let added = count(subject, &cases, profiles).await?;
+    let (of_policies, of_rules) = added.split_at(policies.len());
+    let mut of_rules = of_rules.iter();
+    let mut figures = Vec::new();
+    for (policy, &whole) in policies.iter().zip(of_policies) {
+        figures.push(figure(subject, policy, whole));
+        let mut sum = 0.0;
+        for (rule, &alone) in policy.rules.iter().zip(&mut of_rules) {
+            figures.push(Figure::stated(format!("  {rule}"), alone, "instructions"));
+            sum += alone;
+        }
+        let name = "  the policy against the sum of its rules";
+        figures.push(Figure::barred(name, whole / sum, "times", Bar::AtMost(1.1)));
+    }
+    Ok(figures)
+}
+
+fn figure(subject: Subject<'_>, case: &Case, added: f64) -> Figure {
+    Figure::stated(
+        format!("{}: {}", subject.name(), case.name),
+        added,
+        "instructions",
+    )
+}
+
+/// The instructions that each case adds to a request. All run in one process, each after two turns
+/// that warm it up.
+async fn count(
+    subject: Subject<'_>,
+    cases: &[Case],
+    profiles: Option<&Path>,
+) -> Result<Vec<f64>, BenchError> {
+    let files = Scratch::new();
+    let profile = profiles.unwrap_or(&files.0).join(subject.name());
+    let all = [&cases::baselines()[..], cases].concat();
+    let host = subject.start(&all, &files, &profile).await?;
+    let mut connections = host.connect()?;
+    callgrind::instrument(host.pid(), "on")?;
+    let mut counts = Vec::new();
+    for (dump, case) in (1..).zip(&all) {
+        for turn in 0..2 {
+            host.send(&mut connections, case, turn)?;
+        }
+        let denied = callgrind::dump_after(host.pid(), || host.send(&mut connections, case, 2))?;
+        // gabiond has no call that it refuses without a rule.
+        let is_denied = case.traffic == Traffic::Denied
+            && (case.name != "refused" || !matches!(subject, Subject::Gabiond(_)));
+        if denied != REQUESTS * u64::from(is_denied) {
+            return Err(BenchError::Void(format!("{}: {denied} denials", case.name)));
+        }
+        let part = PathBuf::from(format!("{}.{dump}", profile.display()));
+        counts.push(Work::of_worker(&part, REQUESTS)?.instructions);
+    }
+    let base = |case: &Case| counts[usize::from(case.traffic == Traffic::Denied)];
+    let counted = cases.iter().zip(&counts[2..]);
+    Ok(Vec::from_iter(
+        counted.map(|(case, count)| count - base(case)),
+    ))
+}
