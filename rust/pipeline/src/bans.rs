@@ -142,11 +142,15 @@ struct BannedCheck {
 }
 
 impl Batch {
-    /// Finds the banned keys, and whether any of them denies the request. A ban under a dry run is
+    /// Lists the banned keys, and returns whether any of them denies the request. A ban under a dry run is
     /// listed, but denies nothing.
-    pub(super) fn find_bans(&mut self, store: &impl Store, now: ClusterTime) -> (Banned, bool) {
+    pub(super) fn find_bans(
+        &mut self,
+        store: &impl Store,
+        banned: &mut Banned,
+        now: ClusterTime,
+    ) -> bool {
         let now_ms = now.as_millis();
-        let mut banned = Banned::default();
         let mut denies = false;
         for (position, check) in self.checks.iter_mut().enumerate() {
             // A manual ban or a limit of 0 applies even under a rule without `ban`.
@@ -171,7 +175,7 @@ impl Batch {
                 banned.push(position, Some(until_ms));
             }
         }
-        (banned, denies)
+        denies
     }
 
     /// The second and the third step, for a decision without rulings.

@@ -8,7 +8,7 @@ use gabion_rule::{ClusterTime, Counted, Holds, Mode};
 use gabion_table::limits::CHARGES_MAX;
 use gabion_table::{Charge, FailOpen, Table};
 
-use super::bans::BanState;
+use super::bans::{BanState, Banned};
 use super::exact::overrule;
 use super::manual::LazyClient;
 use super::metered::{Action, Sight};
@@ -138,7 +138,8 @@ impl Batch {
     /// Decides a request that one table call can, unless a key is banned.
     #[inline(never)]
     fn decide_with_bans(&mut self, store: &impl Store, zone: u16, now: ClusterTime) -> bool {
-        let (mut banned, is_banned) = self.find_bans(store, now);
+        let mut banned = Banned::default();
+        let is_banned = self.find_bans(store, &mut banned, now);
         let denied = match store.counters(zone) {
             Some(table) if is_banned => {
                 table.refuse(&mut self.charges, now);
@@ -159,10 +160,8 @@ impl Batch {
             .checks
             .iter()
             .any(|check| check.ban != BanState::Off || check.is_refused());
-        let (mut banned, is_banned) = match has_bans {
-            true => self.find_bans(store, now),
-            false => Default::default(),
-        };
+        let mut banned = Banned::default();
+        let is_banned = has_bans && self.find_bans(store, &mut banned, now);
         let refused = is_banned || rulings.iter().any(|(_, r)| matches!(r, Ruling::Denied(_)));
         if !self.takes_slots {
             // This adapter will not report the real cost, so each estimate is charged now.
@@ -200,7 +199,8 @@ impl Batch {
         now: ClusterTime,
     ) -> Summary<'_> {
         self.prepare(store, now);
-        let (banned, is_banned) = self.find_bans(store, now);
+        let mut banned = Banned::default();
+        let is_banned = self.find_bans(store, &mut banned, now);
         let denied = merged(&self.checks, &mut self.charges, &mut |checks, charges| {
             scaled::run(store, checks, charges, Action::Preview(sight), now)
         });

@@ -11,7 +11,7 @@ use gabion_rule::program::Demand;
 use gabion_rule::{ClusterTime, Holds, Mode, RuleTable};
 use gabion_table::{Mem, Table};
 
-use crate::bans::BanState;
+use crate::bans::{BanState, Banned};
 use crate::charge::in_zone;
 use crate::lifecycle::queue_key;
 use crate::own_limit::Standing;
@@ -125,7 +125,8 @@ impl Batch {
         if !needs.bans {
             return decide(self);
         }
-        let (mut banned, is_banned) = self.find_bans(store, now);
+        let mut banned = Banned::default();
+        let is_banned = self.find_bans(store, &mut banned, now);
         let denied = match is_banned {
             true if needs.slots => return None,
             true => {

@@ -58,11 +58,23 @@ pub(crate) fn headers(n: u64) -> String {
 /// batches of events in every run, however slow it is.
 pub(crate) fn send_in_lockstep(
     (server, path): (SocketAddr, &str),
-    mut requests: Range<u64>,
+    requests: Range<u64>,
     connections: usize,
 ) -> Result<(), BenchError> {
     let connections = (0..connections).map(|_| Connection::to(server));
-    let mut connections = connections.collect::<Result<Vec<_>, _>>()?;
+    send_on(
+        &mut connections.collect::<Result<Vec<_>, _>>()?,
+        path,
+        requests,
+    )
+}
+
+/// [`send_in_lockstep`] on open connections.
+pub(crate) fn send_on(
+    connections: &mut [Connection],
+    path: &str,
+    mut requests: Range<u64>,
+) -> Result<(), BenchError> {
     while !requests.is_empty() {
         let mut sent = 0;
         for (connection, n) in connections.iter_mut().zip(&mut requests) {

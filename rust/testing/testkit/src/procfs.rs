@@ -15,6 +15,36 @@ pub fn status(pid: u32, label: &str) -> Option<u64> {
     value.split_whitespace().next()?.parse().ok()
 }
 
+/// What some threads have used.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Usage {
+    /// Their CPU time.
+    pub cpu_ns: u64,
+    /// How often they have slept.
+    pub wake_ups: u64,
+}
+
+/// The usage of the threads whose names start with `prefix`.
+pub fn threads(pid: u32, prefix: &str) -> Usage {
+    let mut usage = Usage::default();
+    let tasks = std::fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten();
+    for task in tasks.flatten() {
+        let read = |name| read_to_string(task.path().join(name)).unwrap_or_default();
+        if read("comm").starts_with(prefix) {
+            let id = task.file_name().to_string_lossy().parse().unwrap_or(0);
+            let cpu_ns = read("schedstat")
+                .split(' ')
+                .next()
+                .and_then(|ns| ns.parse().ok());
+            usage.cpu_ns += cpu_ns.unwrap_or(0);
+            usage.wake_ups += status(id, "voluntary_ctxt_switches:").unwrap_or(0);
+        }
+    }
+    usage
+}
+
 /// User and system time of all its threads, in ticks of 10 ms.
 pub fn cpu_ticks(pid: u32) -> Option<u64> {
     parse_ticks(&read_to_string(format!("/proc/{pid}/stat")).ok()?)

@@ -406,7 +406,11 @@ fn the_rules_that_an_index_passes_over_still_count_as_left_out() {
     let of_path =
         |n| format!("- {{name: r{n}, by: peer, rate: 1000r/w, only_if: [{{path: '/r{n}/*'}}]}}\n");
     let policy = format!("limits:\n{}", String::from_iter((0..12).map(of_path)));
-    let nginx = start(&policy, "gabion_domain api;", &format!("location / {{ {FILE} }}"));
+    let nginx = start(
+        &policy,
+        "gabion_domain api;",
+        &format!("location / {{ {FILE} }}"),
+    );
     for path in ["/r1/a", "/r1/b", "/R11/c", "/r2/d", "/other"] {
         assert_eq!(nginx.get(path).status, 200);
     }

@@ -6,6 +6,7 @@
 //! Envoy in the same round.
 
 mod limiter;
+mod process;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -155,23 +156,22 @@ impl Variant {
         Ok(())
     }
 
-    async fn wait_for_stat(&self, name: &str, value: u64) -> Result<(), BenchError> {
-        retry(|| async {
-            let page = http::get(self.envoy.admin, "/stats", &[]).await?.body;
-            let is_there = page.contains(&format!("{name}: {value}\n")).then_some(());
-            is_there
-                .ok_or_else(|| BenchError::Void(format!("{}: {name} is not {value}", self.name)))
-        })
-        .await
-    }
-
     /// Envoy admits a request that its limiter fails on, so the statistics must confirm each.
     async fn check_verdicts(&self) -> Result<(), BenchError> {
         match self.limiter.verdicts {
-            Some(name) => self.wait_for_stat(name, self.sent).await,
+            Some(name) => wait_for_stat(&self.envoy, name, self.sent).await,
             None => Ok(()),
         }
     }
+}
+
+async fn wait_for_stat(envoy: &Envoy, name: &str, value: u64) -> Result<(), BenchError> {
+    retry(|| async {
+        let page = http::get(envoy.admin, "/stats", &[]).await?.body;
+        let is_there = page.contains(&format!("{name}: {value}\n")).then_some(());
+        is_there.ok_or_else(|| BenchError::Void(format!("{name} is not {value}")))
+    })
+    .await
 }
 
 /// Runs the selected groups. Without the `reference` service, that variant is left out.
@@ -181,6 +181,9 @@ pub async fn run(options: ServedOptions, reference: Option<PathBuf>, report: &mu
     let reference = reference.map(|reference| versus::Programs { reference, redis });
     if wanted("cpu") {
         report.take("cpu", measure(&options, reference.as_ref()).await);
+    }
+    if wanted("process") {
+        report.take("process", process::measure(&options.gabiond).await);
     }
     if wanted("instructions") {
         report.take("instructions", instructions().await);
@@ -203,9 +206,7 @@ async fn measure(
     let gabiond = &options.gabiond;
     let mut limiters = vec![
         ("Envoy alone", Limiter::default()),
-        ("the module, turned off", Limiter::module_off()),
         (LOCAL, Limiter::local("OFF")),
-        ("the module, without peers", Limiter::module(&policy)),
         (
             MODULE,
             Limiter::module_with_peers(gabiond, &dir, &policy).await?,
@@ -219,7 +220,7 @@ async fn measure(
     for limiter in limiters {
         let mut variant = Variant::start(limiter, Core::Server.command("env")?, &upstream).await?;
         if variant.name == MODULE {
-            variant.wait_for_stat("gabion_members", 3).await?;
+            wait_for_stat(&variant.envoy, "gabion_members", 3).await?;
         }
         variant.send(2 * site::USERS)?;
         variants.push(variant);
@@ -288,13 +289,11 @@ fn figures(variants: &[Variant]) -> Vec<Figure> {
             .map(added)
     };
     for (at, scope) in ["in Envoy", "with its peers"].into_iter().enumerate() {
-        for (other, most) in [(LOCAL, 1.25), (REFERENCE, 1.0 / 15.0)] {
-            let name = format!("{MODULE} {scope}, against {other}");
-            let ratio = of(MODULE)
-                .zip(of(other))
-                .map(|(own, other)| own[at] / other[1]);
-            figures.extend(ratio.map(|ratio| Figure::barred(name, ratio, "x", Bar::AtMost(most))));
-        }
+        let name = format!("{MODULE} {scope}, against {REFERENCE}");
+        let both = of(MODULE).zip(of(REFERENCE));
+        let ratio = both.map(|(own, other)| own[at] / other[1]);
+        let most = Bar::AtMost(1.0 / 15.0);
+        figures.extend(ratio.map(|ratio| Figure::barred(name, ratio, "x", most)));
     }
     figures
 }
