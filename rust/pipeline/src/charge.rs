@@ -247,7 +247,7 @@ impl Batch {
             // The table alone can decide only plain checks of one zone.
             one_call &= check.zone == zone && !check.is_impossible();
             one_call &= matches!(check.standing, Standing::Counted | Standing::Unlimited(_));
-            one_call &= !check.is_metered(store);
+            one_call &= !check.is_metered(store) || check.is_plain_settlement(store);
         }
         one_call
     }

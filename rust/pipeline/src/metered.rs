@@ -69,19 +69,22 @@ impl Check {
     /// has had a refund, all its checks do, since any of its keys may have refunds to subtract.
     #[inline(always)]
     pub(super) fn is_metered(&self, store: &impl Store) -> bool {
-        self.full_limit > 0 && !self.is_plain_settlement()
-            || self.refund
-            || store
-                .counters(self.zone)
-                .is_some_and(|table| table.has_refunds(self.index))
+        self.full_limit > 0 || self.meets_refunds(store)
+    }
+
+    #[inline(always)]
+    fn meets_refunds(&self, store: &impl Store) -> bool {
+        let table = store.counters(self.zone);
+        self.refund || table.is_some_and(|table| table.has_refunds(self.index))
     }
 
     /// Whether it is the real cost of a reservation, in single hits. That cannot be denied, so what
-    /// other requests hold does not matter to it.
-    #[inline(always)]
-    fn is_plain_settlement(&self) -> bool {
+    /// other requests hold does not matter to it, and the table can charge it alone.
+    #[inline]
+    pub(super) fn is_plain_settlement(&self, store: &impl Store) -> bool {
         let is_settlement = self.counted == Counted::Late && self.meter.holds == Holds::Reservation;
-        is_settlement && self.meter.unit == 1 && self.scale == 0 && !self.is_large()
+        let is_in_hits = self.meter.unit == 1 && self.scale == 0 && !self.is_large();
+        is_settlement && is_in_hits && !self.meets_refunds(store)
     }
 
     /// The hits in one unit of its slots and reservations.
