@@ -348,7 +348,8 @@ fn a_stopped_owner_causes_lapses_that_are_counted_and_logged() {
 
 #[test]
 fn workers_leave_a_stopped_leader() {
-    let cluster = Cluster::start(0, "gabion_exact_timeout max=100ms;");
+    // Without gossip, the workers would not ask the leader about a rate.
+    let cluster = Cluster::start(1, "gabion_exact_timeout max=100ms;");
     let nginx = &cluster.members[0];
     // One of the workers is the leader. The second address is served by whichever runs.
     let get = |path: &str| {
