@@ -44,7 +44,8 @@ pub(crate) const LEASE_LOOK_MS: u64 = 100;
 pub(crate) const LEAVE_PATIENCE_MS: u64 = 1_000;
 /// Pause before a worker's gossip restarts after a panic.
 pub(crate) const RETRY_AFTER_FAILURE_MS: u64 = 1_000;
-/// For how long after a read the gossip worker keeps its status fresh, since more reads often follow.
+/// For how long after a read the gossip worker keeps its status fresh, since more reads often
+/// follow.
 pub(crate) const READERS_STAY_MS: u64 = 3_000;
 /// Smallest buffer for that status. It takes an eighth of the zone, within these bounds.
 pub(crate) const BOARD_BYTES_MIN: u64 = 12 << 10;

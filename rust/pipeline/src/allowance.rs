@@ -95,8 +95,8 @@ impl Allowance {
         self.is_attached.load(SeqCst)
     }
 
-    /// Notes a finding, given whether its request was `denied`. Returns whether the caller must wake
-    /// the driver, which is true at most once per sleep.
+    /// Notes a finding, given whether its request was `denied`. Returns whether the caller must
+    /// wake the driver, which is true at most once per sleep.
     #[inline(always)]
     pub fn note(&self, finding: Finding<'_>, denied: bool, now: impl Fn() -> Monotonic) -> bool {
         if self.members.load(Relaxed) == 0 {

@@ -142,8 +142,8 @@ struct BannedCheck {
 }
 
 impl Batch {
-    /// Lists the banned keys, and returns whether any of them denies the request. A ban under a dry run is
-    /// listed, but denies nothing.
+    /// Lists the banned keys, and returns whether any of them denies the request. A ban under a dry
+    /// run is listed, but denies nothing.
     pub(super) fn find_bans(
         &mut self,
         store: &impl Store,

@@ -7,12 +7,12 @@
 //!
 //! So the driver rests only while requests come less often than every 40 ms on average, and it can
 //! save up eight wake-ups. A resting driver still polls 250 ms after the last request and then
-//! every second, or every 50 ms with exact rules or concurrency slots. It also polls when a datagram
-//! arrives or a timer is due.
+//! every second, or every 50 ms with exact rules or concurrency slots. It also polls when a
+//! datagram arrives or a timer is due.
 //!
-//! Under more traffic the driver *dozes*: it sleeps for up to 100 ms, and only a key whose hits need
-//! [haste](Haste) wakes it. It neither rests nor dozes while a count that peers need urgently is
-//! unsent, and does not doze after a poll that has found such a key, or with concurrency slots.
+//! Under more traffic the driver *dozes*: it sleeps for up to 100 ms, and only a key whose hits
+//! need [haste](Haste) wakes it. It neither rests nor dozes while a count that peers need urgently
+//! is unsent, and does not doze after a poll that has found such a key, or with concurrency slots.
 //!
 //! A member reports a bound on over-admission, which grows when its driver stalls. Neither a rest
 //! nor a doze counts as a stall. Any time from the request that ends one to the driver's next poll
@@ -148,8 +148,8 @@ impl Rest {
         let doze_until = (self.polled_at + plan.doze_ns).min(now.saturating_add(plan.longest_ns));
         // `refilled_at` is a token bucket of wake-ups, and this says that it is empty.
         let is_busy = self.refilled_at > now + WAKE_CREDIT_NS;
-        // A sleep that ends no later than the ordinary one would save nothing. If a request has come
-        // since the poll began, the poll may have missed its hits.
+        // A sleep that ends no later than the ordinary one would save nothing. If a request has
+        // come since the poll began, the poll may have missed its hits.
         let state = &traffic.idle.state;
         let rests = !is_busy
             && rest_until > sleep.poll_at

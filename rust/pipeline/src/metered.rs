@@ -445,6 +445,26 @@ impl<'s, M: Mem> Offsets<'s, M> {
     }
 }
 
+/// Takes the slots of checks that have been peeked at. A charge is rebuilt if other requests have
+/// taken or released slots meanwhile.
+#[inline(always)]
+fn take_slots<S: Store>(
+    store: &S,
+    all: &mut [Offsets<'_, S::Mem>],
+    charges: &mut [Charge],
+    taken: &mut SmallVec<[Slot; 8]>,
+) {
+    for offsets in all {
+        let (charge, before) = (&mut charges[offsets.position], offsets.in_use);
+        if let Some(slot) = offsets.take(store, charge.verdict.reading) {
+            taken.push(slot);
+        }
+        if offsets.in_use != before {
+            *charge = offsets.charge(Sight::Own);
+        }
+    }
+}
+
 /// Previews or decides checks of distinct counters, and returns whether they are denied.
 ///
 /// It gives back the refunds, converts the other checks to plain charges, takes their slots,
@@ -474,9 +494,7 @@ pub(super) fn run<S: Store>(
         }
     };
     let mut all = SmallVec::<[Offsets<'_, S::Mem>; 8]>::new();
-    if checks.iter().any(|check| check.refund) {
-        add_offsets(&mut all, true);
-    }
+    add_offsets(&mut all, true);
     let (sight, is_real) = match action {
         Action::Preview(sight) => (sight, false),
         Action::Decide { .. } => (Sight::Own, true),
@@ -505,26 +523,13 @@ pub(super) fn run<S: Store>(
             if !refused && slots.is_some() && checks.iter().any(Check::holds) {
                 refused = peek(store, checks, charges, now);
                 if !refused {
-                    for offsets in &mut all {
-                        let reading = charges[offsets.position].verdict.reading;
-                        let before = offsets.in_use;
-                        if let Some(slot) = offsets.take(store, reading) {
-                            taken.push(slot);
-                        }
-                        if offsets.in_use != before {
-                            charges[offsets.position] = offsets.charge(sight);
-                        }
-                    }
+                    take_slots(store, &mut all, charges, &mut taken);
                 }
             }
             let denied = in_two_passes(store, checks, charges, refused, now);
             match (slots, store.slots()) {
                 (Some(slots), _) if !denied => taken.iter().for_each(|slot| slots.push(*slot)),
-                (_, Some(table)) => {
-                    for slot in taken {
-                        table.release(slot);
-                    }
-                }
+                (_, Some(table)) => taken.into_iter().for_each(|slot| table.release(slot)),
                 (_, None) => {}
             }
             denied

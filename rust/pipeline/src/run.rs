@@ -75,7 +75,8 @@ impl Batch {
     ///
     /// `now` gives the time in a zone. It is called only if the counters are read. If the
     /// request is admitted, `count` gets each finding and that time. With
-    /// [`Means::takes_slots`](crate::Means::takes_slots), a request that is not denied can leave [`Batch::slots`].
+    /// [`Means::takes_slots`](crate::Means::takes_slots), a request that is not denied can leave
+    /// [`Batch::slots`].
     #[inline(always)]
     pub fn run<R: Rules, F: FnMut(usize, RuleIdx, Dropped)>(
         &mut self,

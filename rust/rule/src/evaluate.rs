@@ -53,8 +53,8 @@ pub trait Environment {
     /// What a flag is set to, or `None` for its default. It must not change during a request.
     fn flag(&mut self, flag: FlagIdx) -> Option<Share>;
 
-    /// The request's [former key](RuleTable::former_key), if the request stays under that instead of
-    /// `key`.
+    /// The request's [former key](RuleTable::former_key), if the request stays under that instead
+    /// of `key`.
     fn kept_key(&self, _rule: RuleIdx, _key: Key, _former: FormerKey<'_>) -> Option<Key> {
         None
     }

@@ -168,8 +168,8 @@ impl RuleTable {
         programs.any(|program| program.requests.exclusions.is_some())
     }
 
-    /// The requests that [`Scan::Tallied`](crate::Scan::Tallied) has kept from a rule since the last
-    /// call. Each would have failed the rule's `only_if`.
+    /// The requests that [`Scan::Tallied`](crate::Scan::Tallied) has kept from a rule since the
+    /// last call. Each would have failed the rule's `only_if`.
     pub fn take_exclusions(&self, rule: RuleIdx) -> u64 {
         let domain = self.rule(rule).map(|rule| rule.domain.as_bytes());
         let program = domain.and_then(|domain| self.program(domain));

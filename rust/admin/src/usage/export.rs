@@ -229,6 +229,32 @@ impl<'a> Meters<'a> {
         digest.wrapping_add(spans.map(|span| span.end.as_nanos()).max().unwrap_or(0))
     }
 
+    /// Moves the bookmark to `offset`, and returns what each rule has listed before that.
+    fn listings_at<'c>(
+        &self,
+        offset: usize,
+        rules: Vec<Candidate<'c>>,
+        customers: &Customers<'_>,
+        bookmark: &mut Bookmark,
+    ) -> Vec<Listing<'c>> {
+        // Only an invoice and the earlier counters of changed customers leave out repeated rows.
+        let may_repeat = self.period == Period::Previous || !bookmark.changed.is_empty();
+        let cursor = &mut bookmark.cursor;
+        for skipped in cursor.advance(offset, &customers.entries, &bookmark.changed) {
+            for (rule, shared) in rules.iter().zip(&mut bookmark.shared) {
+                if rule.is_shared && may_repeat {
+                    shared.extend(self.keys_of(rule, customers, std::iter::once(skipped)));
+                }
+            }
+        }
+        let listings = rules.into_iter().zip(bookmark.shared.drain(..));
+        Vec::from_iter(listings.map(|(rule, shared)| Listing {
+            rule,
+            has_rows: false,
+            shared,
+        }))
+    }
+
     /// Writes one page of the export of lookup `name` into `usage`, and returns its other fields.
     ///
     /// `offset` counts customers in this order: the present ones, then those that left or changed.
@@ -260,22 +286,8 @@ impl<'a> Meters<'a> {
         let since_s = since_s.unwrap_or(self.now.as_secs());
         let subject = Subject::of(self.admin.rules(), self.period, &customers, &rules);
         let mut bookmark = Bookmark::resume(earlier, subject, &customers, since_s);
+        let mut listings = self.listings_at(offset, rules, &customers, &mut bookmark);
         let (changed, cursor) = (&bookmark.changed, &mut bookmark.cursor);
-        let listings = rules.into_iter().zip(bookmark.shared.drain(..));
-        let mut listings = Vec::from_iter(listings.map(|(rule, shared)| Listing {
-            rule,
-            has_rows: false,
-            shared,
-        }));
-        // Only an invoice and the earlier counters of changed customers leave out repeated rows.
-        let may_repeat = self.period == Period::Previous || !changed.is_empty();
-        for skipped in cursor.advance(offset, &customers.entries, changed) {
-            for Listing { rule, shared, .. } in &mut listings {
-                if rule.is_shared && may_repeat {
-                    shared.extend(self.keys_of(rule, &customers, std::iter::once(skipped)));
-                }
-            }
-        }
         let page = cursor.advance(next, &customers.entries, changed);
         self.write_rows(&mut listings, &customers, page, usage);
         let present = usize::try_from(customers.entries.count()).unwrap_or(usize::MAX);

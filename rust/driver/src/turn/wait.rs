@@ -41,8 +41,8 @@ impl<T: Counters, B: Binder> Loop<'_, T, B> {
         let mono = monotonic_now();
         if let Some(late_ns) = self.rest.end(self.shared.waker.traffic(), mono) {
             // The node takes a long gap between turns for a stall, and widens the bound that it
-            // reports on excess hits. Only the time since a rest or a doze should have ended, by its
-            // timer or by a request, counts as a stall.
+            // reports on excess hits. Only the time since a rest or a doze should have ended, by
+            // its timer or by a request, counts as a stall.
             self.node.rested_until(mono - late_ns);
             if self.rest.is_doze() {
                 self.node.dozed_until(mono);

@@ -1,9 +1,9 @@
 //! Decides a limiter's request, on a fast path if it can.
 //!
-//! [`Batch::run`] selects the rules and, unless they need a life cycle, charges them. That part is inlined,
-//! and most requests end there. The others continue out of line in [`Request::finish`]. A request
-//! that needs more than a count may be parked there. Its caller then waits and decides it again,
-//! with its state kept in an [`OpenRequest`].
+//! [`Batch::run`] selects the rules and, unless they need a life cycle, charges them. That part is
+//! inlined, and most requests end there. The others continue out of line in [`Request::finish`]. A
+//! request that needs more than a count may be parked there. Its caller then waits and decides it
+//! again, with its state kept in an [`OpenRequest`].
 
 mod delayed;
 

@@ -45,8 +45,8 @@ pub struct Services {
 }
 
 impl Services {
-    /// Wakes the gossip thread if peers must learn of a finding soon. There is no waker without that
-    /// thread.
+    /// Wakes the gossip thread if peers must learn of a finding soon. There is no waker without
+    /// that thread.
     #[inline(always)]
     pub(crate) fn note(&self, finding: Finding<'_>, denied: bool) {
         if let Some(waker) = self.waker.get() {

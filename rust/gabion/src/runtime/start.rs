@@ -199,17 +199,26 @@ impl<P: Policy> Runtime<P> {
             was_ready: false.into(),
             draining: false.into(),
         };
-        if is_alone {
-            runtime.engine.owners.note_alone();
-        }
-        runtime.share_counters();
-        let mut installed = lock(&runtime.installed);
-        if let (Some(cluster), Some(counters)) = (setup.cluster, counters) {
-            installed.link = Some(runtime.start_driver(cluster, &installed.specs, counters)?);
-        }
-        runtime.configure_owners(&mut installed, setup.exact_timeout);
-        drop(installed);
+        runtime.connect(setup.cluster.zip(counters), setup.exact_timeout)?;
         Ok(runtime)
+    }
+
+    /// Starts the driver if there is a cluster, and the owners of exact keys.
+    fn connect(
+        &self,
+        cluster: Option<(Cluster, Arc<Counters>)>,
+        exact_timeout: Timeout,
+    ) -> Result<(), Error> {
+        if self.is_alone {
+            self.engine.owners.note_alone();
+        }
+        self.share_counters();
+        let mut installed = lock(&self.installed);
+        if let Some((cluster, counters)) = cluster {
+            installed.link = Some(self.start_driver(cluster, &installed.specs, counters)?);
+        }
+        self.configure_owners(&mut installed, exact_timeout);
+        Ok(())
     }
 
     /// Tells the driver which rules of the active policy are exact, where the slots are, and which

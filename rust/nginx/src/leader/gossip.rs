@@ -320,13 +320,7 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             control: standing(named.collect()),
         };
         let tables = Arc::new(fence.tables(&self.parts));
-        let mut specs = TableSpecs::default();
-        for part in &self.parts {
-            specs.pump.extend_from_slice(&part.subs);
-            specs.limiters.extend_from_slice(&part.limiters);
-            specs.names.extend_from_slice(&part.names);
-        }
-        let started = cluster.start(tables, &specs, host);
+        let started = cluster.start(tables, &self.specs(), host);
         let (driver, _) = started.map_err(|error| error.to_string())?;
         driver.set_hosting(hosting(settings));
         driver.set_attributes(settings.attributes.clone());
@@ -345,10 +339,21 @@ impl<M: Mem + Send + Sync + 'static> Leader<M> {
             is_settled: false,
         })
     }
+
+    /// The rules of all zones, in order.
+    fn specs(&self) -> TableSpecs {
+        let mut specs = TableSpecs::default();
+        for part in &self.parts {
+            specs.pump.extend_from_slice(&part.subs);
+            specs.limiters.extend_from_slice(&part.limiters);
+            specs.names.extend_from_slice(&part.names);
+        }
+        specs
+    }
 }
 
-/// Publishes the driver's latest snapshot if it is new. The driver takes one about every second, and
-/// is asked for fresher ones only while it catches up or somebody reads them.
+/// Publishes the driver's latest snapshot if it is new. The driver takes one about every second,
+/// and is asked for fresher ones only while it catches up or somebody reads them.
 fn publish_status<M: Mem>(lead: &Zone<M>, running: &mut Running<M>) {
     let is_read = monotonic_now() < lead.status_read_at() + READERS_STAY_MS * 1_000_000;
     let snapshot = if is_read || !running.is_settled {

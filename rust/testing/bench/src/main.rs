@@ -78,17 +78,7 @@ enum Suite {
     /// What both modules add to a request, against the counts on record.
     Cost(NginxArguments),
     /// Drawn policies in both modules and in gabiond, against the sum of their rules.
-    Policies {
-        /// `--only` names one of nginx, envoy and gabiond.
-        #[command(flatten)]
-        nginx: NginxArguments,
-        /// Each draws one policy.
-        #[arg(long, value_delimiter = ',', default_value = "1,2,3")]
-        seeds: Vec<u64>,
-        /// Keep callgrind's profiles in this folder.
-        #[arg(long, value_name = "FOLDER")]
-        profiles: Option<PathBuf>,
-    },
+    Policies(PoliciesArguments),
     /// Replication: bursts, lag, loss, many keys, healing; scenarios as JSON.
     Gossip(GossipArguments),
     /// `gabiond replay` against GoAccess, and on a tenth of the log.
@@ -143,6 +133,36 @@ struct NginxArguments {
     turns: usize,
 }
 
+#[derive(Args)]
+struct PoliciesArguments {
+    /// `--only` names one of nginx, envoy and gabiond.
+    #[command(flatten)]
+    nginx: NginxArguments,
+    /// Each draws one policy.
+    #[arg(long, value_delimiter = ',', default_value = "1,2,3")]
+    seeds: Vec<u64>,
+    /// Keep callgrind's profiles in this folder.
+    #[arg(long, value_name = "FOLDER")]
+    profiles: Option<PathBuf>,
+}
+
+impl PoliciesArguments {
+    async fn run(&self, gabiond: &Path, report: &mut Report) -> Result<(), BenchError> {
+        let options = self.nginx.options()?;
+        for (name, subject) in [
+            ("nginx", Subject::Nginx(&options)),
+            ("envoy", Subject::Envoy),
+            ("gabiond", Subject::Gabiond(gabiond)),
+        ] {
+            if self.nginx.only.as_deref().is_none_or(|only| only == name) {
+                let figures = policies::drawn(subject, &self.seeds, self.profiles.as_deref());
+                report.take(name, figures.await);
+            }
+        }
+        Ok(())
+    }
+}
+
 impl NginxArguments {
     fn options(&self) -> Result<NginxOptions, BenchError> {
         Ok(NginxOptions {
@@ -194,7 +214,7 @@ fn work(suite: Suite) -> Result<ExitCode, BenchError> {
         Suite::WorkHash { n } => println!("{}", core::decision::hash_work(n)),
         Suite::WorkGarbage { kind, n } => println!("{}", core::garbage::work(&kind, n)?),
         Suite::Core { .. } | Suite::Gabiond { .. } | Suite::Versus { .. } | Suite::Cost(_) => {}
-        Suite::Policies { .. }
+        Suite::Policies(_)
         | Suite::Envoy { .. }
         | Suite::Nginx(_)
         | Suite::Gossip(_)
@@ -258,23 +278,7 @@ fn run(arguments: Arguments) -> Result<ExitCode, BenchError> {
             runtime()?.block_on(nginx::run_against(&options, baseline.as_deref(), report));
         }
         Suite::Cost(arguments) => runtime()?.block_on(cost::run(&arguments.options()?, report)),
-        Suite::Policies {
-            nginx,
-            seeds,
-            profiles,
-        } => {
-            let options = nginx.options()?;
-            for (name, subject) in [
-                ("nginx", Subject::Nginx(&options)),
-                ("envoy", Subject::Envoy),
-                ("gabiond", Subject::Gabiond(&gabiond)),
-            ] {
-                if nginx.only.as_deref().is_none_or(|only| only == name) {
-                    let figures = policies::drawn(subject, &seeds, profiles.as_deref());
-                    report.take(name, runtime()?.block_on(figures));
-                }
-            }
-        }
+        Suite::Policies(arguments) => runtime()?.block_on(arguments.run(&gabiond, report))?,
         Suite::Gossip(arguments) => {
             let json = json.take(); // it has its own JSON format
             runtime()?.block_on(run_gossip(arguments, gabiond, json, report))?;

@@ -1,8 +1,8 @@
 //! The simulated adapter: decides requests with the production pipeline, and wakes the driver.
 //!
 //! Simulated rules have no conditions and keys are numbers, so requests skip rule selection. A
-//! member either reports its hits to the driver, as every adapter does, or leaves the driver to poll,
-//! as nginx does if it gets no pipe. The `wake` checker verifies the first kind. spec: pmp-8
+//! member either reports its hits to the driver, as every adapter does, or leaves the driver to
+//! poll, as nginx does if it gets no pipe. The `wake` checker verifies the first kind. spec: pmp-8
 
 use std::collections::BTreeMap;
 

@@ -261,7 +261,8 @@ impl<R: RequestContext> Evaluator<'_, R> {
         let mut check = Check::new(applies, self.locate(rule), Mode::Enforce, Cost::ONE);
         check.is_trial = dry_run;
         let table = self.table();
-        // Any state but `Off` makes the pipeline apply the rule's `ban`. The demand is a quick test.
+        // Any state but `Off` makes the pipeline apply the rule's `ban`. The demand is a quick
+        // test.
         if table.demand(rule) != Demand::Count && table.ban_seconds(rule).is_some() {
             check.ban = BanState::Clear;
         }

@@ -1,10 +1,10 @@
 //! Decides a location's rules with [`Batch::run`], and continues with a request that needs more.
 //!
 //! The `run_` methods are the request path, and are inlined into their callers. They admit a
-//! request that needs no life cycle. Any other request comes back as [`Unfinished`], either before or
-//! after its charge. [`Evaluator::finish_rules`] then handles redirects, costs, waits and denials
-//! out of line, which keeps that code out of the CPU's caches. A selection that is marked as *rare*
-//! always stops before the charge.
+//! request that needs no life cycle. Any other request comes back as [`Unfinished`], either before
+//! or after its charge. [`Evaluator::finish_rules`] then handles redirects, costs, waits and
+//! denials out of line, which keeps that code out of the CPU's caches. A selection that is marked
+//! as *rare* always stops before the charge.
 
 use std::cell::Cell;
 use std::hint::cold_path;

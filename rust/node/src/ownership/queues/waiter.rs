@@ -47,8 +47,8 @@ impl Need {
         self.claim.hold.is_for_slot()
     }
 
-    /// The mark for this key; `None` without a queue. Peers are not told of the mark of a claim that
-    /// this member judges itself (`Hold::Confirm`).
+    /// The mark for this key; `None` without a queue. Peers are not told of the mark of a claim
+    /// that this member judges itself (`Hold::Confirm`).
     ///
     /// Under an exact rule, only a member without peers admits a request without asking, and only
     /// for quota that the decision charges. Peers are not told of that mark either.
