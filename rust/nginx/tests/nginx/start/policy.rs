@@ -414,7 +414,10 @@ fn the_rules_that_an_index_passes_over_still_count_as_left_out() {
     for path in ["/r1/a", "/r1/b", "/R11/c", "/r2/d", "/other"] {
         assert_eq!(nginx.get(path).status, 200);
     }
-    let left_out =
-        || ["r0", "r1", "r2", "r11"].map(|rule| nginx.counts(rule)["left_out"]["only_if"].take());
-    wait_for("the counts", || left_out() == [5, 3, 4, 4]);
+    let metrics = nginx.get("/metrics").body;
+    for (rule, count) in [(0, 5), (1, 3), (2, 4), (11, 4)] {
+        let labels = format!(r#"domain="api",rule="r{rule}",why="only_if""#);
+        let line = format!("gabion_rule_left_out_total{{{labels}}} {count}\n");
+        assert!(metrics.contains(&line), "{line} in {metrics}");
+    }
 }
