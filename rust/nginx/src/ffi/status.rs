@@ -52,6 +52,7 @@ extern "C" fn handler(r: Request<'_>) -> ngx_int_t {
         if !matches!(r.method(), b"GET" | b"HEAD") {
             return METHOD_NOT_ALLOWED;
         }
+        super::upkeep::count_exclusions(ready);
         let site = ready.site();
         let route = match form {
             Form::Json => return r.send(200, "application/json", site.view().json().as_bytes()),
