@@ -327,7 +327,11 @@ pub(super) fn peek(
         if charge.mode == Mode::DryRun {
             probe[0].mode = Mode::Enforce;
         }
-        in_zone(store, check.zone, &mut probe, now);
+        match store.counters(check.zone) {
+            // A peek records nothing, so it needs no second phase.
+            Some(table) => _ = table.read_all(&mut probe, now),
+            None => probe[0].fail_open = Some(FailOpen::UnknownRule),
+        }
         charge.verdict = probe[0].verdict;
         charge.fail_open = probe[0].fail_open;
         // The table has seen only the saturated hits, which may have fitted.

@@ -67,6 +67,8 @@ pub struct Terms {
     pub end: End,
     /// Whether there is a driver to ask. Otherwise the local table is the only one.
     pub can_ask: bool,
+    /// Whether the member has no peers, as with [`Company::Driver`](crate::Company::Driver).
+    pub is_alone: bool,
     /// What its reservations hold.
     pub estimate: Estimate,
 }
@@ -80,6 +82,17 @@ impl Terms {
             End::Reported => Hold::Report,
             End::Unseen => Hold::Decision,
         }
+    }
+
+    /// Whether a batch without a queue may have claims. Without peers the table has every hit. The
+    /// driver is then needed only for the requests in flight under an exact rule, and for slots
+    /// whose release a caller may be about to report.
+    fn needs_driver(self, batch: &Batch, host: &impl Host) -> bool {
+        let is_in_flight = |check: &Check| match host.exact_name(check) {
+            Some(_) => check.holds() || check.counted != Counted::Now,
+            None => check.holds() && self.end == End::Reported,
+        };
+        self.can_ask && (!self.is_alone || batch.checks.iter().any(is_in_flight))
     }
 
     /// The claims of a batch. A check with 0 hits and no estimate only reads, so it takes no grant
@@ -206,7 +219,7 @@ impl Lifecycle {
             return self.begin_queued(batch, host, terms, now);
         }
         // The rulings have arrived, or there is nobody to ask, so the decision can follow.
-        if self.is_resumed() || !terms.can_ask {
+        if self.is_resumed() || !terms.needs_driver(batch, host) {
             self.claims.apply(batch, host, now);
             return None;
         }

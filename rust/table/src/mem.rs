@@ -53,6 +53,14 @@ pub trait Mem: Sync {
         [self.load(i), self.load(i + 1), last]
     }
 
+    /// Visits the words `i..i + count` in order, by Acquire loads.
+    #[inline(always)]
+    fn each_word(&self, i: usize, count: usize, mut visit: impl FnMut(u64)) {
+        for at in i..i + count {
+            visit(self.load(at));
+        }
+    }
+
     /// A bit for each of the words `i..i + 8` that equals `value`, by Acquire loads.
     #[inline(always)]
     fn match8(&self, i: usize, value: u64) -> u32 {

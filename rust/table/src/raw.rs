@@ -81,6 +81,13 @@ impl Mem for RawMem {
         self.words()[i].load(Ordering::Acquire)
     }
     #[inline(always)]
+    fn each_word(&self, i: usize, count: usize, mut visit: impl FnMut(u64)) {
+        for word in &self.words()[i..][..count] {
+            // Acquire: as `load`, with one bounds check.
+            visit(word.load(Ordering::Acquire));
+        }
+    }
+    #[inline(always)]
     fn match8(&self, i: usize, value: u64) -> u32 {
         // Acquire: as `load`, with one bounds check.
         let words = self.words()[i..][..8].iter().rev();

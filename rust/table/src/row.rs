@@ -223,18 +223,22 @@ impl<M: Mem> Table<M> {
         // written by a worker that is about to advance the head, which still has that count.
         let mut least_age = head_age.saturating_add(1);
         let mut offset = RING;
-        for words in [sub.ring, sub.remote] {
-            for _ in 0..words {
-                let word = self.mem.load(base + offset);
+        for mut left in [sub.ring, sub.remote] {
+            while left > 0 {
                 // As in `Sub::offset`, the head of each tail line is skipped.
-                offset += 1 + usize::from(offset % LINE == HEAD - 1);
-                if tagged_count(word) == 0 {
-                    continue;
-                }
-                let age = epoch_ahead(&self.mem, time.epoch, tagged_epoch(word));
-                if age >= least_age && age <= closed && (any || tagged_is_of(word, generation)) {
-                    f(age.unsigned_abs(), u64::from(tagged_count(word)));
-                }
+                let run = left.min((LINE + HEAD - offset % LINE) % LINE);
+                self.mem.each_word(base + offset, run, |word| {
+                    if tagged_count(word) == 0 {
+                        return;
+                    }
+                    let age = epoch_ahead(&self.mem, time.epoch, tagged_epoch(word));
+                    let is_ours = any || tagged_is_of(word, generation);
+                    if age >= least_age && age <= closed && is_ours {
+                        f(age.unsigned_abs(), u64::from(tagged_count(word)));
+                    }
+                });
+                left -= run;
+                offset += run + usize::from((offset + run) % LINE == HEAD);
             }
             // The remote totals follow the ring, and count at any age.
             least_age = 0;

@@ -12,7 +12,7 @@ use gabion_table::in_flight::Slots;
 
 use crate::exact::{Owners, Permit};
 use gabion_admit::exact::Claim;
-use gabion_pipeline::Batch;
+use gabion_pipeline::{Batch, Company};
 
 /// A [`Lifecycle`] whose claims go to the driver. Dropping it returns its grants to their owners.
 /// It does not free its slots, for which a step needs the slot table.
@@ -61,6 +61,7 @@ impl Flight {
         let terms = Terms {
             end,
             can_ask: owners.is_asking(),
+            is_alone: owners.company() == Company::Driver,
             estimate,
         };
         self.claims = self.life.begin(batch, host, terms, now).unwrap_or_default();

@@ -18,7 +18,7 @@ use gabion::exact;
 use gabion_admit::exact::{Claim, Ending, Lapse, Ruling};
 use gabion_pipeline::exact::Waited;
 use gabion_pipeline::lifecycle::{Decided, Ended, Estimate, Host, Lifecycle, Terms};
-use gabion_pipeline::{Batch, Check};
+use gabion_pipeline::{Batch, Check, Company};
 use gabion_rule::cost;
 use gabion_rule::{ClusterTime, Counted};
 use gabion_table::in_flight::{Slot, Slots};
@@ -253,6 +253,9 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         let terms = Terms {
             // A request that resumes runs its earlier stages again first. Those must not park it.
             can_ask: self.ready.settings.exact.is_asking() && self.resumed().is_none(),
+            is_alone: self
+                .evaluator()
+                .is_some_and(|it| it.company() == Company::Driver),
             // The evaluator has already given each check its own `reserve=`.
             estimate: Estimate::Each,
             ..Terms::default()

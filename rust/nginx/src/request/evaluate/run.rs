@@ -233,7 +233,7 @@ impl<R: RequestContext> Evaluator<'_, R> {
     }
 
     #[inline(always)]
-    fn company(&self) -> Company {
+    pub(crate) fn company(&self) -> Company {
         if self.settings.exact.names.is_empty() {
             return Company::Nobody;
         }
