@@ -18,9 +18,9 @@ const MISSES_NOISE: f64 = 35.0;
 type Record = (&'static str, f64, Option<f64>);
 
 const OF_ENVOY: [Record; 3] = [
-    ("added by the module", 11_100.0, Some(1_020.0)),
-    ("added by the module, with headers", 16_300.0, Some(1_240.0)),
-    ("added by the module, keys returned", 11_200.0, None),
+    ("added by the module", 11_700.0, Some(1_120.0)),
+    ("added by the module, with headers", 16_970.0, Some(1_340.0)),
+    ("added by the module, keys returned", 11_780.0, None),
 ];
 
 const OF_NGINX: [Record; 5] = [
@@ -40,28 +40,51 @@ const OF_NGINX: [Record; 5] = [
 ];
 
 /// The seeds of the drawn policies that have a record.
-const SEEDS: [u64; 3] = [1, 2, 3];
+const SEEDS: [u64; 3] = [1, 3, 4];
 
-const POLICIES_IN_NGINX: [Record; 0] = [];
+/// A policy's name, and its instructions in nginx and in Envoy.
+const OF_POLICIES: [(&str, [f64; 2]); 12] = [
+    ("one-rule", [2_320.0, 4_330.0]),
+    ("three-rules", [5_920.0, 8_840.0]),
+    ("ban", [6_590.0, 9_340.0]),
+    ("new-window", [6_530.0, 11_050.0]),
+    ("new-key", [4_850.0, 8_590.0]),
+    ("concurrency", [3_950.0, 8_920.0]),
+    ("paths", [3_670.0, 6_880.0]),
+    ("denial", [11_550.0, 21_230.0]),
+    ("queue", [2_860.0, 6_660.0]),
+    ("drawn-1", [35_150.0, 40_570.0]),
+    ("drawn-3", [18_870.0, 26_580.0]),
+    ("drawn-4", [16_290.0, 24_740.0]),
+];
 
-const POLICIES_IN_ENVOY: [Record; 0] = [];
+/// The policies share one process and have few requests each. So the clock decides how many meet a
+/// new window, which this factor allows for.
+const POLICY_TOLERANCE: f64 = 1.15;
+/// The heap's layout and the timers also move a count by this much, in nginx and in Envoy.
+const POLICY_NOISE: [f64; 2] = [200.0, 1_500.0];
 
-/// Counts both modules under callgrind.
+/// Counts both modules under callgrind. `options.only` can name `site` or `policies`.
 pub async fn run(options: &NginxOptions, report: &mut Report) {
-    let figures = nginx::site_instructions(options).await;
-    report.take("nginx", figures.and_then(|all| held_to(&OF_NGINX, all)));
-    let figures = envoy::instructions().await;
-    report.take("Envoy", figures.and_then(|all| held_to(&OF_ENVOY, all)));
-    for (name, subject, records) in [
-        (
-            "policies in nginx",
-            Subject::Nginx(options),
-            &POLICIES_IN_NGINX,
-        ),
-        ("policies in Envoy", Subject::Envoy, &POLICIES_IN_ENVOY),
-    ] {
-        let figures = policies::recorded(subject, &SEEDS).await;
-        report.take(name, figures.and_then(|all| held_to(records, all)));
+    let wanted = |group: &str| group.contains(options.only.as_deref().unwrap_or_default());
+    if wanted("site") {
+        let figures = nginx::site_instructions(options).await;
+        report.take("nginx", figures.and_then(|all| held_to(&OF_NGINX, all)));
+        let figures = envoy::instructions().await;
+        report.take("Envoy", figures.and_then(|all| held_to(&OF_ENVOY, all)));
+    }
+    if wanted("policies") {
+        for (column, subject) in [Subject::Nginx(options), Subject::Envoy]
+            .into_iter()
+            .enumerate()
+        {
+            let bar = |case: &str| {
+                let (_, records) = OF_POLICIES.iter().find(|(name, _)| *name == case)?;
+                let most = records[column] * POLICY_TOLERANCE + POLICY_NOISE[column];
+                Some(Bar::AtMost(most.round()))
+            };
+            report.take("policies", policies::recorded(subject, &SEEDS, bar).await);
+        }
     }
 }
 

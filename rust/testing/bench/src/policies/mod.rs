@@ -13,20 +13,26 @@ use crate::report::{Bar, Figure};
 use cases::{Case, REQUESTS, Traffic};
 pub use hosts::Subject;
 
-/// Counts the fixed cases, and the policies of these seeds.
+/// Counts the fixed cases, and the policies of these seeds. `bar` must know each by its name.
 pub(crate) async fn recorded(
     subject: Subject<'_>,
     seeds: &[u64],
+    bar: impl Fn(&str) -> Option<Bar>,
 ) -> Result<Vec<Figure>, BenchError> {
     let mut cases = cases::fixed();
     cases.extend(seeds.iter().copied().map(cases::drawn));
     let added = count(subject, &cases, None).await?;
-    Ok(Vec::from_iter(
-        cases
-            .iter()
-            .zip(added)
-            .map(|(case, added)| figure(subject, case, added)),
-    ))
+    let barred = |(case, added): (&Case, f64)| {
+        let unknown = || BenchError::Void(format!("{} has no record", case.name));
+        let bar = bar(&case.name).ok_or_else(unknown)?;
+        Ok(Figure::barred(
+            name_of(subject, case),
+            added,
+            "instructions",
+            bar,
+        ))
+    };
+    cases.iter().zip(added).map(barred).collect()
 }
 
 /// Counts the policy of each seed, and each of its rules alone. `profiles` is a folder that keeps
@@ -47,7 +53,11 @@ pub async fn drawn(
     let mut of_rules = of_rules.iter();
     let mut figures = Vec::new();
     for (policy, &whole) in policies.iter().zip(of_policies) {
-        figures.push(figure(subject, policy, whole));
+        figures.push(Figure::stated(
+            name_of(subject, policy),
+            whole,
+            "instructions",
+        ));
         let mut sum = 0.0;
         for (rule, &alone) in policy.rules.iter().zip(&mut of_rules) {
             figures.push(Figure::stated(format!("  {rule}"), alone, "instructions"));
@@ -59,12 +69,8 @@ pub async fn drawn(
     Ok(figures)
 }
 
-fn figure(subject: Subject<'_>, case: &Case, added: f64) -> Figure {
-    Figure::stated(
-        format!("{}: {}", subject.name(), case.name),
-        added,
-        "instructions",
-    )
+fn name_of(subject: Subject<'_>, case: &Case) -> String {
+    format!("{}: {}", subject.name(), case.name)
 }
 
 /// The instructions that each case adds to a request. All run in one process, each after two turns
