@@ -109,7 +109,8 @@ pub(super) async fn measure(gabiond: &Path) -> Result<Vec<Figure>, BenchError> {
     let cluster = config::cluster("upstream", upstream.address(), false);
     let bootstrap = config::bootstrap(&[listener], &[cluster]);
     let envoy = launch_under(std::process::Command::new("env"), &bootstrap, dir.path()).await?;
-    wait_for_stat(&envoy, "gabion_members", 3).await?;
+    // A statistic starts with the name of its filter.
+    wait_for_stat(&envoy, "member_members", 3).await?;
     let connections = (0..CONNECTIONS).map(|_| Connection::to(envoy.listener));
     let mut client = Client {
         envoy: envoy.process.id(),
