@@ -161,9 +161,10 @@ async fn the_tonic_service_asks_owners_and_the_synchronous_one_does_not() {
     let member = gabion_server::member::Member::start(config.unwrap()).unwrap();
     let service = member.service();
     let granted = || snapshot::of(&member)["exact"]["decisions"]["granted"].clone();
-    assert_eq!(service.answer(&call("d k=a")).overall_code(), OK);
+    // A member without peers asks only about attempts in flight.
+    assert_eq!(service.answer(&call("d user=a")).overall_code(), OK);
     assert_eq!(granted(), 0);
-    let answer = service.should_rate_limit(tonic::Request::new(call("d k=a")));
+    let answer = service.should_rate_limit(tonic::Request::new(call("d user=b")));
     assert_eq!(answer.await.unwrap().get_ref().overall_code(), OK);
     assert_eq!(granted(), 1);
 }
