@@ -139,8 +139,8 @@ impl Batch {
         Some(denied)
     }
 
-    /// Takes the slots between the table's two phases, so that a request that a counter denies
-    /// takes none, and one that finds no slot charges nothing. `None` if a key has no slot free.
+    /// Takes the slots between the table's two phases. A request that a counter denies thus takes
+    /// no slot, and a request that finds no slot charges nothing. `None` if a key has no slot free.
     #[inline]
     fn decide_with_slots(
         &mut self,

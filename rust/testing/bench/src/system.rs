@@ -53,15 +53,11 @@ pub(crate) fn output(command: &mut Command) -> Result<String, BenchError> {
 
 /// CPU seconds, user and system, that the live threads of these processes have used.
 pub(crate) fn cpu_seconds(pids: &[u32]) -> Result<f64, BenchError> {
-    let mut total_ns = 0.0;
-    for pid in pids {
-        for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
-            let text = read_to_string(thread?.path().join("schedstat"))?;
-            let ns = text.split(' ').next().and_then(|ns| ns.parse().ok());
-            total_ns += ns.unwrap_or(f64::NAN);
-        }
-    }
-    Ok(total_ns / 1e9)
+    let seconds = |pid: &u32| match procfs::threads(*pid, "").cpu_ns {
+        0 => Err(BenchError::Void(format!("process {pid} has no CPU time"))),
+        ns => Ok(ns as f64 / 1e9),
+    };
+    pids.iter().map(seconds).sum()
 }
 
 /// The most resident memory this process ever had, bytes.
