@@ -102,6 +102,9 @@ impl Batch {
     /// The first half of [`Batch::decide`]: charges the counters, and sets each verdict.
     #[inline(always)]
     pub fn charge(&mut self, store: &impl Store, now: ClusterTime) -> Charged {
+        if let Some(charged) = self.admitted_ahead.take() {
+            return charged;
+        }
         let one_call = self.prepare(store, now) && self.rulings.is_empty();
         let denied = match self.checks.first().map(|first| first.zone) {
             None => false,
@@ -117,6 +120,16 @@ impl Batch {
             waits::extend_hopeless(&self.checks, &mut self.charges);
         }
         Charged { denied, now }
+    }
+
+    /// Charges the request if it is admitted, and returns whether it is. The [`Batch::charge`] that
+    /// must follow then only gives that result.
+    pub(crate) fn admit_ahead(&mut self, store: &impl Store, now: ClusterTime) -> bool {
+        let charged = self.charge(store, now);
+        if !charged.denied {
+            self.admitted_ahead = Some(charged);
+        }
+        !charged.denied
     }
 
     /// The second half of [`Batch::decide`]: passes each finding to `record`, and summarises them.

@@ -320,6 +320,8 @@ pub struct Batch {
     /// The answers of the owners of exact keys, each with the position of its check. The next
     /// decision follows them.
     rulings: Vec<(usize, Ruling)>,
+    /// The result of [`Batch::admit_ahead`], until the adapter takes it.
+    admitted_ahead: Option<run::Charged>,
     /// Set by an adapter that releases [`Batch::slots`]. Otherwise decisions take none, and
     /// charge the estimates of reservations at once.
     pub takes_slots: bool,
@@ -354,6 +356,7 @@ impl Batch {
     pub fn forget_life_cycle(&mut self) {
         self.takes_slots = false;
         self.rulings.clear();
+        self.admitted_ahead = None;
         self.slots.clear();
     }
 

@@ -36,7 +36,7 @@ use smallvec::SmallVec;
 
 use crate::exact::ending;
 pub use crate::scaled::Plans;
-use crate::{Batch, Check, Summary};
+use crate::{Batch, Check, Company, Summary};
 use claims::Claims;
 pub use claims::{Ended, reports};
 pub use delay::{First, delay_first};
@@ -65,10 +65,8 @@ pub enum End {
 pub struct Terms {
     /// How its end becomes known.
     pub end: End,
-    /// Whether there is a driver to ask. Otherwise the local table is the only one.
-    pub can_ask: bool,
-    /// Whether the member has no peers, as with [`Company::Driver`](crate::Company::Driver).
-    pub is_alone: bool,
+    /// Who else has a say.
+    pub company: Company,
     /// What its reservations hold.
     pub estimate: Estimate,
 }
@@ -84,15 +82,19 @@ impl Terms {
         }
     }
 
-    /// Whether a batch without a queue may have claims. Without peers the table has every hit. The
-    /// driver is then needed only for the requests in flight under an exact rule, and for slots
-    /// whose release a caller may be about to report.
+    /// Whether the request may have claims, even if the table has room for it.
     fn needs_driver(self, batch: &Batch, host: &impl Host) -> bool {
-        let is_in_flight = |check: &Check| match host.exact_name(check) {
-            Some(_) => check.holds() || check.counted != Counted::Now,
-            None => check.holds() && self.end == End::Reported,
+        let is_asked_about = |check: &Check| {
+            let is_exact = host.exact_name(check).is_some();
+            // A caller may be about to report the release of a slot.
+            (check.holds() && self.end == End::Reported)
+                || check.needs_lone_driver(is_exact, host.queue(check).is_some(), host)
         };
-        self.can_ask && (!self.is_alone || batch.checks.iter().any(is_in_flight))
+        match self.company {
+            Company::Nobody => false,
+            Company::Driver => batch.checks.iter().any(is_asked_about),
+            Company::Others => true,
+        }
     }
 
     /// The claims of a batch. A check with 0 hits and no estimate only reads, so it takes no grant

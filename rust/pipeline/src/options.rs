@@ -8,7 +8,7 @@
 
 use gabion_admit::queue::mark_id;
 use gabion_rule::program::Demand;
-use gabion_rule::{ClusterTime, Holds, Mode, RuleTable};
+use gabion_rule::{ClusterTime, Counted, Holds, Mode, RuleTable};
 use gabion_table::{Mem, Table};
 
 use crate::bans::{BanState, Banned};
@@ -73,13 +73,10 @@ impl Needs {
             if demand == Demand::Turn {
                 let has_queue = rules.queue(check.rule).is_some();
                 needs.queue |= has_queue;
+                let is_exact = rules.exact_name(check.rule).is_some();
                 let must_ask = match means.company {
                     Company::Nobody => false,
-                    // A driver reads hits from the table, but knows only the slots that it grants.
-                    Company::Driver if check.holds() && rules.exact_name(check.rule).is_some() => {
-                        true
-                    }
-                    Company::Driver => has_queue && check.may_have_waiters(store),
+                    Company::Driver => check.needs_lone_driver(is_exact, has_queue, store),
                     Company::Others => true,
                 };
                 if must_ask {
@@ -92,6 +89,19 @@ impl Needs {
 }
 
 impl Check {
+    /// Whether a member without peers must ask its driver. Its table has every hit, so the driver
+    /// adds only the requests in flight under an exact rule, and the order of a queue.
+    #[inline]
+    pub(crate) fn needs_lone_driver(
+        &self,
+        is_exact: bool,
+        has_queue: bool,
+        store: &impl Store,
+    ) -> bool {
+        let is_in_flight = self.holds() || self.counted != Counted::Now;
+        (is_exact && is_in_flight) || (has_queue && self.may_have_waiters(store))
+    }
+
     /// Whether its key has a mark, which keeps new requests from overtaking. spec: que-3
     #[inline]
     fn may_have_waiters(&self, store: &impl Store) -> bool {

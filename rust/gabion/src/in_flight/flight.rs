@@ -60,8 +60,7 @@ impl Flight {
     ) {
         let terms = Terms {
             end,
-            can_ask: owners.is_asking(),
-            is_alone: owners.company() == Company::Driver,
+            company: owners.company(),
             estimate,
         };
         self.claims = self.life.begin(batch, host, terms, now).unwrap_or_default();

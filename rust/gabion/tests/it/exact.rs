@@ -148,3 +148,22 @@ async fn a_member_without_gossip_decides_locally_and_counts_that() {
     let metrics = all[0].metrics();
     assert!(metrics.contains("gabion_exact_decisions_total{result=\"no_owner\"} 5\n"));
 }
+
+#[tokio::test]
+async fn a_lone_limiter_asks_about_a_queue_only_when_its_quota_is_spent() {
+    let policy = "limits:
+- {name: queued, by: user, rate: 1r/d, burst: 2, queue: {size: 5, timeout: 1h}}
+- {name: failures, by: user, rate: 1000r/d, burst: 1000, charge: {after: response, status: [401]}}
+- {name: tokens, by: user, rate: 1000r/d, burst: 1000, estimate: 4}";
+    let all = [Limiter::builder(policy).build().unwrap()];
+    for remaining in [1, 0] {
+        let admission = all[0].check_async(&[("user", "ann")]).await;
+        assert_eq!(admission.remaining(), Some(remaining));
+        admission.finish(401);
+    }
+    assert_eq!(asked(&all), 0);
+    // The queue, which cannot serve it within an hour, is what denies the third request.
+    let refused = all[0].check_async(&[("user", "ann")]).await;
+    assert_eq!(refused.rule(), Some("queued"));
+    assert!(!refused.is_allowed() && refused.queued().is_some());
+}

@@ -250,12 +250,15 @@ impl<'r, R: Subject<'r>> Context<'r, R> {
         host: &impl Host,
         now: ClusterTime,
     ) -> bool {
+        // A request that resumes runs its earlier stages again first. Those must not park it.
+        let can_ask = self.ready.settings.exact.is_asking() && self.resumed().is_none();
+        let company = match self.evaluator().map(|evaluator| evaluator.company()) {
+            _ if !can_ask => Company::Nobody,
+            Some(Company::Driver) => Company::Driver,
+            _ => Company::Others,
+        };
         let terms = Terms {
-            // A request that resumes runs its earlier stages again first. Those must not park it.
-            can_ask: self.ready.settings.exact.is_asking() && self.resumed().is_none(),
-            is_alone: self
-                .evaluator()
-                .is_some_and(|it| it.company() == Company::Driver),
+            company,
             // The evaluator has already given each check its own `reserve=`.
             estimate: Estimate::Each,
             ..Terms::default()

@@ -22,14 +22,15 @@ use gabion_admit::Outcome;
 use gabion_admit::exact::{Claim, Hold, Ruling};
 use gabion_admit::queue::{Place, Queueing};
 use gabion_rule::own_limits::rows::is_kin;
-use gabion_rule::{ClusterTime, Counted, Monotonic};
+use gabion_rule::{ClusterTime, Counted, Holds, Monotonic};
 
 use super::claims::Claims;
 use super::queue::{self, Queued, Rivals, Waited};
 use super::{Catalog as _, Host, Lifecycle, Terms, quota, rehearse};
+use crate::bans::BanState;
 use crate::finding::hits_with;
 use crate::metered::Sight;
-use crate::{Batch, Check};
+use crate::{Batch, Check, Company};
 
 /// The least time that a lapse must have taken for the request to ask again. A quicker lapse did
 /// not come from the driver's wait for an owner, so asking again would end in the same way.
@@ -66,11 +67,14 @@ impl Lifecycle {
         batch.follow_manual(host, now);
         // In an nginx worker that a reload has replaced, the new configuration's limits apply.
         queue::follow_present(batch, host);
+        if self.wait.is_none() && !self.is_resumed() && self.admit_alone(batch, host, terms, now) {
+            return None;
+        }
         // A request that has waited enters again only if its turns were of no use. A new one enters
         // unless there is no driver, or it has waited for an owner outside any queue.
         let must_enter = match &self.wait {
             Some(_) => !self.take_turns(batch, host, now),
-            None => terms.can_ask && !self.is_resumed(),
+            None => terms.company != Company::Nobody && !self.is_resumed(),
         };
         if must_enter {
             self.claims = Claims::default();
@@ -83,6 +87,31 @@ impl Lifecycle {
         // Dry runs never wait, but report whether they would have.
         self.queued = self.queued.or(rehearse(batch, host, now));
         None
+    }
+
+    /// Charges a request for which a member without peers has quota, and nobody waits. A preview
+    /// would not do, since another thread could take that quota, and the request would then be
+    /// denied instead of waiting. Returns false, with nothing charged, in any other case.
+    fn admit_alone(
+        &mut self,
+        batch: &mut Batch,
+        host: &impl Host,
+        terms: Terms,
+        now: ClusterTime,
+    ) -> bool {
+        // A denial must leave no trace, because the request is then decided again.
+        let can_repeat = |check: &Check| check.ban == BanState::Off && check.overdraft.is_none();
+        // A free slot is taken without the driver in any case, and a dry run is rehearsed.
+        let queues = || batch.checks.iter().filter(|it| host.queue(it).is_some());
+        let is_fit = terms.company == Company::Driver
+            && queues().all(queue::is_enforced)
+            && queues().any(|check| check.meter.holds != Holds::Slot)
+            && batch.checks.iter().all(can_repeat);
+        if !is_fit || terms.needs_driver(batch, host) {
+            return false;
+        }
+        self.claims.apply(batch, host, now);
+        batch.admit_ahead(host, now)
     }
 
     fn waited_ns(&self, now: ClusterTime) -> u64 {

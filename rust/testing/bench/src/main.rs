@@ -77,7 +77,7 @@ enum Suite {
     Nginx(NginxArguments),
     /// What both modules add to a request, against the counts on record.
     Cost(NginxArguments),
-    /// Drawn policies in both modules and in gabiond, against the sum of their rules.
+    /// Drawn policies in every adapter, against the sum of their rules.
     Policies(PoliciesArguments),
     /// Replication: bursts, lag, loss, many keys, healing; scenarios as JSON.
     Gossip(GossipArguments),
@@ -135,7 +135,7 @@ struct NginxArguments {
 
 #[derive(Args)]
 struct PoliciesArguments {
-    /// `--only` names one of nginx, envoy and gabiond.
+    /// `--only` names one of nginx, envoy, gabiond and library.
     #[command(flatten)]
     nginx: NginxArguments,
     /// Each draws one policy.
@@ -144,20 +144,28 @@ struct PoliciesArguments {
     /// Keep callgrind's profiles in this folder.
     #[arg(long, value_name = "FOLDER")]
     profiles: Option<PathBuf>,
+    /// The program that times the library.
+    #[arg(long, default_value = "target/release/versus-governor")]
+    governor: PathBuf,
 }
 
 impl PoliciesArguments {
     async fn run(&self, gabiond: &Path, report: &mut Report) -> Result<(), BenchError> {
         let options = self.nginx.options()?;
+        let is_chosen = |name| self.nginx.only.as_deref().is_none_or(|only| only == name);
         for (name, subject) in [
             ("nginx", Subject::Nginx(&options)),
             ("envoy", Subject::Envoy),
             ("gabiond", Subject::Gabiond(gabiond)),
         ] {
-            if self.nginx.only.as_deref().is_none_or(|only| only == name) {
+            if is_chosen(name) {
                 let figures = policies::drawn(subject, &self.seeds, self.profiles.as_deref());
                 report.take(name, figures.await);
             }
+        }
+        if is_chosen("library") {
+            let figures = policies::drawn_in_library(&self.governor, &self.seeds);
+            report.take("library", figures);
         }
         Ok(())
     }

@@ -1,9 +1,10 @@
 //! Times `Limiter::check_key` beside governor's keyed `check_key`, over 10,000 string keys.
 //!
 //! Prints one line per case: its threads, its algorithm, and both medians in nanoseconds per check.
-//! Given a policy file, it times the tower layer instead.
+//! Given a policy file, it times the tower layer instead, or the domains that follow the file.
 #![forbid(unsafe_code)]
 
+mod domains;
 mod layer;
 
 use std::hint::black_box;
@@ -35,8 +36,10 @@ fn median(mut times: Vec<f64>) -> f64 {
 }
 
 fn main() -> Result<(), gabion::Error> {
-    if let Some(policy) = std::env::args().nth(1) {
-        return layer::run(&policy);
+    match &Vec::from_iter(std::env::args().skip(1))[..] {
+        [] => {}
+        [policy] => return layer::run(policy),
+        [policy, names @ ..] => return domains::run(policy, names),
     }
     let keys = Vec::from_iter((0..KEYS).map(|key| format!("user-{key}")));
     let rule = "name: a, domain: d, descriptors: [{key: key}], rate: 100000r/s, burst: 100000";

@@ -4,12 +4,14 @@ mod cases;
 mod hosts;
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use gabion_testkit::Scratch;
 
 use crate::BenchError;
 use crate::callgrind::{self, Work};
 use crate::report::{Bar, Figure};
+use crate::system::output;
 use cases::{Case, REQUESTS, Traffic};
 pub use hosts::Subject;
 
@@ -26,7 +28,7 @@ pub(crate) async fn recorded(
         let unknown = || BenchError::Void(format!("{} has no record", case.name));
         let bar = bar(&case.name).ok_or_else(unknown)?;
         Ok(Figure::barred(
-            name_of(subject, case),
+            name_of(subject.name(), case),
             added,
             "instructions",
             bar,
@@ -45,32 +47,56 @@ pub async fn drawn(
     seeds: &[u64],
     profiles: Option<&Path>,
 ) -> Result<Vec<Figure>, BenchError> {
-    let policies = Vec::from_iter(seeds.iter().copied().map(cases::drawn));
-    let mut cases = policies.clone();
-    cases.extend(policies.iter().flat_map(Case::parts));
+    let cases = with_parts(seeds);
     let added = count(subject, &cases, profiles).await?;
-    let (of_policies, of_rules) = added.split_at(policies.len());
+    let (policies, _) = cases.split_at(seeds.len());
+    Ok(compare(subject.name(), policies, &added, "instructions"))
+}
+
+/// As [`drawn`], in the library. `program` is the crate in `tools/runners/versus-governor`.
+///
+/// # Errors
+/// The program fails, or prints something else.
+pub fn drawn_in_library(program: &Path, seeds: &[u64]) -> Result<Vec<Figure>, BenchError> {
+    let cases = with_parts(seeds);
+    let files = Scratch::new();
+    let policy = files.file("policy.yaml", &cases::policy(&cases, &files));
+    let domains = cases.iter().map(|case| &case.name);
+    let text = output(Command::new(program).arg(policy).args(domains))?;
+    let times: Vec<f64> = text.lines().filter_map(|ns| ns.parse().ok()).collect();
+    if times.len() != cases.len() {
+        return Err(BenchError::Void(format!("unexpected output: {text}")));
+    }
+    Ok(compare("library", &cases[..seeds.len()], &times, "ns"))
+}
+
+/// The policy of each seed, and then each of their rules alone.
+fn with_parts(seeds: &[u64]) -> Vec<Case> {
+    let policies = Vec::from_iter(seeds.iter().copied().map(cases::drawn));
+    let parts = Vec::from_iter(policies.iter().flat_map(Case::parts));
+    [policies, parts].concat()
+}
+
+/// Sets each policy against the sum of its rules. `costs` are in the order of [`with_parts`].
+fn compare(subject: &str, policies: &[Case], costs: &[f64], unit: &'static str) -> Vec<Figure> {
+    let (of_policies, of_rules) = costs.split_at(policies.len());
     let mut of_rules = of_rules.iter();
     let mut figures = Vec::new();
     for (policy, &whole) in policies.iter().zip(of_policies) {
-        figures.push(Figure::stated(
-            name_of(subject, policy),
-            whole,
-            "instructions",
-        ));
+        figures.push(Figure::stated(name_of(subject, policy), whole, unit));
         let mut sum = 0.0;
         for (rule, &alone) in policy.rules.iter().zip(&mut of_rules) {
-            figures.push(Figure::stated(format!("  {rule}"), alone, "instructions"));
+            figures.push(Figure::stated(format!("  {rule}"), alone, unit));
             sum += alone;
         }
         let name = "  the policy against the sum of its rules";
         figures.push(Figure::barred(name, whole / sum, "times", Bar::AtMost(1.1)));
     }
-    Ok(figures)
+    figures
 }
 
-fn name_of(subject: Subject<'_>, case: &Case) -> String {
-    format!("{}: {}", subject.name(), case.name)
+fn name_of(subject: &str, case: &Case) -> String {
+    format!("{subject}: {}", case.name)
 }
 
 /// The instructions that each case adds to a request. All run in one process, each after two turns

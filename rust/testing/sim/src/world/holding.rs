@@ -47,7 +47,6 @@ impl World {
         batch.checks.extend(request.checks.iter().map(check));
         let terms = Terms {
             end: request.end,
-            can_ask: true,
             ..Terms::default()
         };
         let mono = member.clock.mono(self.now_ns);

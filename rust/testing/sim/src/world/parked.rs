@@ -6,9 +6,9 @@ use std::ops::RangeInclusive;
 
 use gabion_admit::Outcome;
 use gabion_admit::exact::{Claim, Hold, Lapse, Ruling, Timeout};
-use gabion_pipeline::Batch;
 use gabion_pipeline::exact::Waited;
 use gabion_pipeline::lifecycle::{Charging, Decided, End, Lifecycle, Terms, reports};
+use gabion_pipeline::{Batch, Company};
 use gabion_pump::Command;
 use gabion_rule::{ClusterTime, Counted, RuleIdx};
 
@@ -100,14 +100,14 @@ impl Passage {
         matches!(Waited::of(&self.rulings), Waited::Local(_))
     }
 
-    fn terms(&self, can_ask: bool) -> Terms {
+    fn terms(&self, company: Company) -> Terms {
         let end = match self.call.response.map(|response| response.hold) {
             Some(Hold::Report) => End::Reported,
             _ => End::Seen,
         };
         Terms {
             end,
-            can_ask,
+            company,
             ..Terms::default()
         }
     }
@@ -154,8 +154,12 @@ impl World {
         let mut batch = passage.batch(member);
         let now = member.clock.cluster(self.now_ns);
         let mut life = Lifecycle::default();
-        let Some(claims) = life.begin(&mut batch, &member.adapter(), passage.terms(true), now)
-        else {
+        let Some(claims) = life.begin(
+            &mut batch,
+            &member.adapter(),
+            passage.terms(Company::Others),
+            now,
+        ) else {
             return self.answer(ticket, passage, life);
         };
         self.parked.lives.insert(ticket, life);
@@ -257,7 +261,7 @@ impl World {
         let mut batch = passage.batch(member);
         let now = member.clock.cluster(self.now_ns);
         let (mut wakes, mut answers) = (false, Vec::new());
-        let _ = life.begin(&mut batch, adapter, passage.terms(false), now);
+        let _ = life.begin(&mut batch, adapter, passage.terms(Company::Nobody), now);
         let summary = batch.decide(adapter, now, |finding, denied| {
             let (verdict, fail_open) = (finding.charge.verdict, finding.charge.fail_open);
             wakes |= member.note(finding, denied, self.now_ns);
@@ -311,7 +315,7 @@ impl World {
         let adapter = &member.adapter();
         let now = member.clock.cluster(self.now_ns);
         let is_charged = passage.call.response.is_some_and(|late| late.is_charged);
-        if passage.terms(false).end == End::Reported {
+        if passage.terms(Company::Nobody).end == End::Reported {
             let admitted = passage.batch(member);
             let mut charged = Batch::default();
             (charged.checks).extend(is_charged.then(|| admitted.checks[0].settled(None)));
