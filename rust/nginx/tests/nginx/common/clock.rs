@@ -65,8 +65,11 @@ impl Frozen {
             more: "",
             env: &[("LD_PRELOAD", shim)],
         };
+        // A state file would start the driver. By its real clock every row is from the future, so
+        // its scrub would free them.
+        let http = format!("gabion_state_file off; {http}");
         Frozen {
-            nginx: Nginx::start_with(folder, workers, &environment, http),
+            nginx: Nginx::start_with(folder, workers, &environment, &http),
             now_ns: now_ns.into(),
         }
     }
