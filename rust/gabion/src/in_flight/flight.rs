@@ -12,7 +12,7 @@ use gabion_table::in_flight::Slots;
 
 use crate::exact::{Owners, Permit};
 use gabion_admit::exact::Claim;
-use gabion_pipeline::{Batch, Company};
+use gabion_pipeline::Batch;
 
 /// A [`Lifecycle`] whose claims go to the driver. Dropping it returns its grants to their owners.
 /// It does not free its slots, for which a step needs the slot table.
