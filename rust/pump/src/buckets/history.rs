@@ -30,6 +30,8 @@ pub(super) struct Debt {
     /// If a change of rate became known late, the debt that a replay gives without that change. The
     /// row may have been raised to it.
     outdated_ticks: Option<u64>,
+    /// Whether the history has hits that this member's clock has not reached.
+    has_later_hits: bool,
 }
 
 impl Buckets {
@@ -83,10 +85,13 @@ impl Buckets {
             mut replayed,
             refill,
             outdated_ticks,
+            has_later_hits,
         } = self.debt(m, &bucket, rule, key);
         let replay = bucket.replay(&refill, now);
         let has_refunds = !self.refunds.is_empty();
-        let own_row = own_row && !has_refunds;
+        // After a step back of the clock, the row's debt includes such hits. Peers would add them
+        // to a checkpoint a second time.
+        let own_row = own_row && !has_refunds && !has_later_hits;
         let announced = |key, at| self.announced(m, rule, key, at);
         let tolerance = bucket.tolerance_ticks();
         // A row that owes more than the outdated replay did not get its debt from that.
@@ -137,7 +142,7 @@ impl Buckets {
         key: Key,
     ) -> Debt {
         let now = m.now.cluster;
-        self.gather(m.node, rule, key, bucket.series.at(now), now);
+        let has_later_hits = self.gather(m.node, rule, key, bucket.series.at(now), now);
         let history = &self.history;
         let (timeline, outdated) = self.rates.timelines(m, rule, bucket.widest(), history);
         let outdated_ticks = outdated.map(|timeline| {
@@ -156,12 +161,13 @@ impl Buckets {
             replayed,
             refill,
             outdated_ticks,
+            has_later_hits,
         }
     }
 
     /// Collects a key's history in order, and subtracts its refunds. A member whose clock is ahead
     /// can send records for a future interval. Those are left out, and a timer replays the key
-    /// later.
+    /// later. Returns whether any of them are hits.
     fn gather(
         &mut self,
         node: &Node,
@@ -169,9 +175,9 @@ impl Buckets {
         key: Key,
         current: Interval,
         now: ClusterTime,
-    ) {
+    ) -> bool {
         self.history.clear();
-        let mut early = false;
+        let (mut early, mut has_later_hits) = (false, false);
         node.each_record(rule, key, &mut |interval, record| {
             let due = match record {
                 Record::Hits { first_at, .. } => first_at < current.after(1),
@@ -181,6 +187,7 @@ impl Buckets {
                 self.history.push((interval, record));
             } else {
                 early = true;
+                has_later_hits |= matches!(record, Record::Hits { .. });
             }
         });
         self.history.sort_unstable_by_key(order);
@@ -197,6 +204,7 @@ impl Buckets {
             self.refunds.sort_unstable_by_key(order);
             cancel(&mut self.history, &self.refunds);
         }
+        has_later_hits
     }
 
     /// Keeps a `debt` that would expire with intervals narrower than this member's. spec: bkt-14

@@ -268,3 +268,10 @@ fn hits_that_a_fast_clock_expired_are_excused_only_if_no_peer_has_them() {
         assert_eq!(world.truth.epoch(0, key, epoch).ambiguous, is_cut_off);
     }
 }
+
+/// In this seed, a member's clock steps back behind hits that its token bucket owes, and its scrub
+/// then visits that row.
+#[test]
+fn a_clock_that_steps_back_adds_no_debt_at_peers() {
+    gabion_sim::run::run_seed(762, Plant::None).unwrap();
+}
