@@ -10,7 +10,7 @@ const PLAIN_TEXT = 'text/plain; charset=utf-8';
 
 /** @param {Decision} decision */
 function contentOf({ status, body, contentType }) {
-  return { body: body ?? `${STATUS_CODES[status]}\n`, type: contentType ?? PLAIN_TEXT };
+  return { body: body ?? `${STATUS_CODES[status] ?? 'Denied'}\n`, type: contentType ?? PLAIN_TEXT };
 }
 
 /** Has the fields by which Express, Fastify and Hono know an HTTP error. */

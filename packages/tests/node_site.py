@@ -13,9 +13,10 @@ def rule(name, by, **options):
     return {"name": name, "domain": "api", "by": by, **options}
 
 
+OWN_DENIAL = {"status": 403, "raw_body": '{"é": 1}', "raw_body_type": "application/json"}
 POLICY = [
     rule("per-user", "user", rate="6r/y"),
-    rule("body", "shopper", rate="1r/y", raw_body='{"é": 1}', raw_body_type="application/json"),
+    rule("body", "shopper", rate="1r/y", **OWN_DENIAL),
     rule("route", ["route", "method", "shelf"], rate="2r/y"),
     rule("queue", "vendor", concurrency=1, queue={"size": 9, "timeout": "2m"}),
     rule("parallel", "job", concurrency=1),

@@ -80,6 +80,10 @@ class Contract:
         self.assertEqual(responses[2].getheader("content-type"), "application/json")
         self.assertEqual(responses[2].getheader("access-control-allow-origin"), ORIGIN)
 
+    def test_a_rule_sets_the_status_of_its_denial(self):
+        for status in (402, 499):
+            self.assertEqual(self.statuses(1, f"/items/{status}", x_user=self.name), [status])
+
     def test_a_preflight_and_an_exempt_route_count_under_no_key(self):
         preflight = {"method": "OPTIONS", "origin": ORIGIN, "access_control_request_method": "GET"}
         self.assertEqual(self.statuses(7, "/export", x_customer=self.name, **preflight), [200] * 7)

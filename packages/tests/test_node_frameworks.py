@@ -83,7 +83,7 @@ class Contract:
     def test_a_denial_has_the_rule_s_body_or_the_hook_s(self):
         self.assertEqual(self.statuses(1, "/body") + self.statuses(1, "/hooked"), [200] * 2)
         denial = self.get("/body", x_errors="yes")
-        self.assertEqual((denial.status, denial.text), (429, '{"é": 1}'))
+        self.assertEqual((denial.status, denial.text), (403, '{"é": 1}'))
         self.assertRegex(denial.getheader("content-type"), "^application/json")
         denial = self.get("/hooked")
         self.assertEqual((denial.status, denial.text), (402, "pay"))

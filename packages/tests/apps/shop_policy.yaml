@@ -8,3 +8,5 @@ limits:
   burst: 2
   raw_body: '{"error": "slow down"}'
   raw_body_type: application/json
+- {name: spent, by: user, only_if: [{path: /items/402}], mode: deny, status: 402}
+- {name: unusual, by: user, only_if: [{path: /items/499}], mode: deny, status: 499}

@@ -133,6 +133,8 @@ fn page(admin: &dyn Admin, request: &Request, survey: &Survey, reader: Reader) -
         | Route::Reset
         | Route::Ban
         | Route::Exempt
+        | Route::Grant
+        | Route::Correct
         | Route::Reload => Err(request.unrouted()),
     };
     match page {

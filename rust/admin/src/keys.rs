@@ -7,6 +7,7 @@ pub(crate) mod clients;
 pub(crate) mod derived;
 pub(crate) mod effect;
 pub(crate) mod known;
+pub(crate) mod periods;
 pub(crate) mod quota;
 pub(crate) mod shared_key;
 pub(crate) mod spelling;
@@ -87,7 +88,13 @@ pub(crate) fn used(
     // a small limit under such a rule has a further, fine row, which counts single hits.
     let unit = limit.rule.map_or(1, Rule::unit);
     let held = held(slots, key) * u64::from(unit) + held(slots, Tally::Fine.key(key));
-    Some(rows::used(&table.rows_at(at, now), key, unit).saturating_add(held))
+    let charged = rows::used(&table.rows_at(at, now), key, unit);
+    let corrected = limit.present_totals(key, now).corrected;
+    Some(
+        charged
+            .saturating_add_signed(corrected)
+            .saturating_add(held),
+    )
 }
 
 /// What requests in flight hold of one row, in that row's units.
@@ -122,6 +129,8 @@ pub(crate) fn plans_of<'l>(
 /// Builds a key's entry in a list, with its present usage and limit from the table.
 pub(crate) fn item(admin: &dyn Admin, limit: &Limit<'_>, known: &Known, now_ms: u64) -> ListedKey {
     let quota = Quota::of(limit_of_listed(admin, limit, known)).unwrap_or(Quota::UNLIMITED);
+    let granted = limit.present_totals(known.key, admin.now()).granted;
+    let is_unlimited = quota.most == Quota::UNLIMITED.most;
     let age_s = now_ms.saturating_sub(known.denied_ms) / 1_000;
     let slots = admin.slots();
     ListedKey {
@@ -139,6 +148,10 @@ pub(crate) fn item(admin: &dyn Admin, limit: &Limit<'_>, known: &Known, now_ms: 
         // `scope` is set for a denied or banned key, and records whether that was in a dry run.
         dry_run: known.scope.is_some_and(Scope::is_dry_run),
         used: used(limit, slots.as_ref(), known.key, quota.scale, admin.now()),
-        limit: quota.most,
+        limit: if is_unlimited {
+            quota.most
+        } else {
+            quota.most.saturating_add(granted)
+        },
     }
 }

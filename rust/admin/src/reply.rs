@@ -236,6 +236,37 @@ pub struct KeyUsage {
     pub reset_unix_s: Option<u64>,
     pub period_start: Option<String>,
     pub period_end: Option<String>,
+    /// The grants that `limit` includes, and the corrections that `used` includes, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub adjustments: Vec<ListedAdjustment>,
+}
+
+/// One grant or correction.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ListedAdjustment {
+    /// `grant` or `correction`.
+    pub kind: String,
+    pub hits: i64,
+    pub id: String,
+    pub reason: String,
+    pub unix_s: u64,
+}
+
+/// `/grant` and `/correct`. The figures are the totals of the period.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct AdjustmentChange {
+    pub domain: String,
+    pub rule: String,
+    pub key: String,
+    /// Whether the id was known, so that nothing has changed.
+    pub repeated: bool,
+    pub used: u64,
+    pub granted: u64,
+    pub corrected: i64,
+    pub period_start: Option<String>,
+    pub period_end: Option<String>,
+    pub reach: String,
+    pub message: String,
 }
 
 /// `/reset` for a whole limiter.

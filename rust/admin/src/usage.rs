@@ -12,53 +12,51 @@ mod body;
 pub mod csv;
 mod export;
 mod gaps;
-mod period;
+pub(crate) mod ledger;
+pub(crate) mod period;
+
+use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::ops::Range;
 
 use gabion_admit::Plan;
+use gabion_observe::key_id::id_in;
 use gabion_pipeline::Entry;
 use gabion_rule::attributes::Derivation;
 use gabion_rule::lists::list_of;
 use gabion_rule::manual::Kind;
-use gabion_rule::own_limits::{self, OwnLimit, rows};
+use gabion_rule::own_limits::{self, OwnLimit};
 use gabion_rule::{ClusterTime, Key, Rule};
 
 use super::keys::{plans_of, used};
 use crate::instance::Limit;
 use crate::keys::known::Listed;
-use crate::keys::quota::{Quota, limit_of};
+use crate::keys::periods::{KeyPeriod, is_given};
+use crate::keys::quota::{Quota, latest_limit, limit_of};
 use crate::keys::target::{Counter, Target, borrowed, counted_by, is_banned, is_literal};
 use crate::reader::Reader;
-use crate::reply::{KeyUsage, UsagePage};
+use crate::reply::{KeyUsage, ListedAdjustment, UsagePage};
 use crate::service::query::Query;
 use crate::service::{Admin, Request, Response};
 use crate::slots::Usage;
 use body::Body;
 use export::PAGE_KEYS;
 use gaps::Gaps;
+use ledger::Ledger;
 use period::{Period, SECOND_NS};
 
 const USAGE: &str = "GET /usage?rule=NAME&entry=KEY=VALUE for one key, or ?lookup=NAME for all of \
                      its keys, with &rule=NAME, &domain=D, &period=previous, &offset=N, \
                      &format=csv, &allow_gaps=true";
 
-/// Whether a rule's limit comes from a derived attribute whose input is not among the `given`
-/// entries. The key's limit is then unknown, and the page shows none.
+/// Whether the `given` entries do not tell a key's plan, as when the application sends it.
 fn lacks_plan(admin: &dyn Admin, rule: &Rule, given: &[Entry<'_>]) -> bool {
-    let rules = admin.rules();
-    let needed = [
-        rule.tiers.as_ref().map(|tiers| tiers.by()),
-        own_limits::limit_from(rule),
-    ];
-    let derived = rules
-        .scope(rule)
-        .iter()
-        .map(|attribute| attribute.name.as_bytes());
-    let mut plans = derived.filter(|name| needed.contains(&Some(name)));
-    plans.any(|plan| {
-        !given
-            .iter()
-            .any(|(name, _)| rules.scope(rule).follows(plan, name))
-    })
+    let tier = rule.tiers.as_ref().map(|tiers| tiers.by());
+    let needed = || tier.into_iter().chain(own_limits::limit_from(rule));
+    let is_known = |name| is_given(admin, rule, name, given);
+    let is_derived = |name| admin.rules().scope(rule).named(name).is_some();
+    tier.is_some()
+        && (!needed().any(is_known) || needed().any(|name| is_derived(name) && !is_known(name)))
 }
 
 /// The value of the lookup that sets a key's limit.
@@ -79,17 +77,6 @@ fn value_of(admin: &dyn Admin, rule: &Rule, given: &[Entry<'_>]) -> Option<Strin
     }
 }
 
-/// A key's hits in the previous period, after refunds.
-fn used_before(limit: &Limit<'_>, key: Key, now: ClusterTime) -> Option<u64> {
-    let (table, at) = limit.state.table?;
-    let unit = limit.rule.map_or(1, Rule::unit);
-    Some(rows::used(
-        &|row| table.read_previous(at, row, now),
-        key,
-        unit,
-    ))
-}
-
 /// Reads usage from the table, for one moment, one period and one reader.
 pub(crate) struct Meters<'a> {
     admin: &'a dyn Admin,
@@ -97,6 +84,10 @@ pub(crate) struct Meters<'a> {
     now: ClusterTime,
     reader: Reader,
     period: Period,
+    /// It is read for the first key that has adjustments.
+    ledger: OnceCell<Ledger>,
+    /// For each rule with a calendar, by its index, the time that its rows so far cover.
+    spans: RefCell<BTreeMap<usize, Range<ClusterTime>>>,
 }
 
 impl<'a> Meters<'a> {
@@ -107,13 +98,14 @@ impl<'a> Meters<'a> {
             now: admin.now(),
             reader,
             period: Period::Current,
+            ledger: OnceCell::new(),
+            spans: RefCell::default(),
         }
     }
 
-    /// The time until a window ends or a bucket is full again; `None` for a concurrency limit, and
-    /// for a period that is over.
+    /// The time until a window moves on or a bucket is full again; `None` for a concurrency limit.
     fn reset_ns(&self, limit: &Limit<'_>, key: Key, scale: Option<u32>) -> Option<u64> {
-        if self.period == Period::Previous || limit.rule.is_some_and(Rule::is_concurrency) {
+        if limit.rule.is_some_and(Rule::is_concurrency) {
             return None;
         }
         let (table, at) = limit.state.table?;
@@ -131,31 +123,96 @@ impl<'a> Meters<'a> {
         }
     }
 
-    /// A key's usage in the period. `scale` is what one hit costs under a token bucket with tiers.
-    fn used(&self, limit: &Limit<'_>, key: Key, scale: Option<u32>) -> u64 {
-        let used = match self.period {
-            Period::Current => used(limit, self.slots.as_ref(), key, scale, self.now),
-            Period::Previous => used_before(limit, key, self.now),
-        };
-        used.unwrap_or(0)
+    /// A key's usage in the period.
+    fn used(&self, limit: &Limit<'_>, key: Key, given: &[Entry<'_>]) -> u64 {
+        if !limit.has_periods() {
+            return used(limit, self.slots.as_ref(), key, None, self.now).unwrap_or(0);
+        }
+        let periods = self.period.of_key(self.admin, limit, key, given, self.now);
+        let each = periods
+            .iter()
+            .map(|period| limit.charged_in(period, self.now));
+        each.fold(0, u64::saturating_add)
     }
 
-    /// A key's usage, without its `value`.
-    pub(crate) fn row(&self, limit: &Limit<'_>, key: Key, given: &[Entry<'_>]) -> KeyUsage {
-        let own = limit_of(self.admin, limit, given);
+    /// A key's rows, without their `value`: one for each of its periods. `given` starts with the
+    /// `named` entries that the rows show, and goes on with any that only select the period.
+    fn rows(
+        &self,
+        limit: &Limit<'_>,
+        key: Key,
+        given: &[Entry<'_>],
+        named: usize,
+    ) -> Vec<KeyUsage> {
+        let shown = &given[..named];
+        let periods = self.period.of_key(self.admin, limit, key, given, self.now);
+        if periods.is_empty() {
+            return vec![self.row(limit, key, shown, None)];
+        }
+        let rows = periods.iter();
+        Vec::from_iter(rows.map(|period| self.row(limit, period.key, shown, Some(period))))
+    }
+
+    /// A key's present usage, without its `value`.
+    pub(crate) fn present_row(&self, limit: &Limit<'_>, key: Key, given: &[Entry<'_>]) -> KeyUsage {
+        let period = limit.running(self.admin, key, given, self.now);
+        self.row(limit, key, given, period.as_ref())
+    }
+
+    /// The limit of a key without its grants; `None` if that is not known.
+    fn own_limit(&self, limit: &Limit<'_>, key: Key, given: &[Entry<'_>]) -> Option<OwnLimit> {
+        // An id does not tell the key's plan.
+        let has_id = || {
+            given
+                .iter()
+                .any(|(_, value)| id_in(value).is_some_and(|(_, id)| id.a == key.a))
+        };
+        match limit
+            .rule
+            .filter(|rule| rule.tiers.is_some() && rule.mode.counts())
+        {
+            Some(rule) if has_id() || lacks_plan(self.admin, rule, given) => {
+                latest_limit(self.admin, limit, key)
+            }
+            _ => limit_of(self.admin, limit, given),
+        }
+    }
+
+    fn row(
+        &self,
+        limit: &Limit<'_>,
+        key: Key,
+        given: &[Entry<'_>],
+        period: Option<&KeyPeriod>,
+    ) -> KeyUsage {
+        let own = self.own_limit(limit, key, given);
         let quota = own.and_then(Quota::of);
         let now_ms = self.now.as_millis();
         let manual = limit
             .denied_keys()
-            .and_then(|keys| keys.manual(key, now_ms));
+            .and_then(|keys| keys.manual(limit.customer(key), now_ms));
         let state = match manual {
             Some((Kind::Exemption, _)) => Some("exempt"),
             _ => is_banned(limit, key, now_ms).then_some("banned"),
         };
+        // `scale` is what one hit costs under a token bucket with tiers.
         let scale = quota.and_then(|quota| quota.scale);
-        let used = self.used(limit, key, scale);
-        let span = self.period.span(limit, self.now);
-        let reset_ns = self.reset_ns(limit, key, scale);
+        let (used, reset_ns) = match (self.period, period) {
+            (Period::Previous, Some(period)) => (limit.charged_in(period, self.now), None),
+            _ => {
+                let used = used(limit, self.slots.as_ref(), key, scale, self.now);
+                let rest_ns = period.map(|period| period.span.end.nanos_since(self.now));
+                (
+                    used.unwrap_or(0),
+                    rest_ns.or_else(|| self.reset_ns(limit, key, scale)),
+                )
+            }
+        };
+        let granted = period.map_or(0, |period| limit.totals(key, period.number).granted);
+        let most = quota.map(|quota| quota.most.saturating_add(granted));
+        if let Some(period) = period.filter(|_| limit.has_calendar()) {
+            self.cover(limit, &period.span);
+        }
         KeyUsage {
             key: self.key_text(key, given),
             counter: None,
@@ -164,14 +221,43 @@ impl<'a> Meters<'a> {
             rule: limit.name.to_string(),
             state: state.map(str::to_owned),
             used,
-            limit: quota.map(|quota| quota.most),
+            limit: most,
             unlimited: own == Some(OwnLimit::Unlimited),
-            remaining: quota.map(|quota| quota.most.saturating_sub(used)),
+            remaining: most.map(|most| most.saturating_sub(used)),
             reset_s: reset_ns.map(|ns| ns.div_ceil(SECOND_NS)),
             reset_unix_s: reset_ns.map(|ns| (self.now + ns).as_nanos().div_ceil(SECOND_NS)),
-            period_start: span.as_ref().and_then(|span| period::text_of(span.start)),
-            period_end: span.and_then(|span| period::text_of(span.end)),
+            period_start: period.and_then(|period| period::text_of(period.span.start)),
+            period_end: period.and_then(|period| period::text_of(period.span.end)),
+            adjustments: period.map_or_default(|period| self.adjustments(limit, period)),
         }
+    }
+
+    fn adjustments(&self, limit: &Limit<'_>, period: &KeyPeriod) -> Vec<ListedAdjustment> {
+        let Some(keys) = limit
+            .denied_keys()
+            .filter(|keys| keys.may_be_adjusted(period.key))
+        else {
+            return Vec::new();
+        };
+        let ledger = self
+            .ledger
+            .get_or_init(|| Ledger::read(keys, self.now.as_millis()));
+        ledger.list(self.admin, limit, period)
+    }
+
+    /// Notes that a rule's rows cover this time.
+    fn cover(&self, limit: &Limit<'_>, span: &Range<ClusterTime>) {
+        let mut spans = self.spans.borrow_mut();
+        let all = spans.entry(limit.index).or_insert_with(|| span.clone());
+        *all = all.start.min(span.start)..all.end.max(span.end);
+    }
+
+    /// Adds the gaps of a rule, after its rows have been read.
+    fn add_gaps_of(&self, gaps: &mut Gaps, limit: &Limit<'_>) {
+        if let Some(span) = self.spans.borrow().get(&limit.index) {
+            gaps.narrow(limit, span.clone());
+        }
+        gaps.of_rule(self.admin, limit);
     }
 
     /// A key as the reader may see it. A key of one entry is shown as its value alone.
@@ -220,23 +306,17 @@ impl<'a> Meters<'a> {
             }
             gaps.of_loading(self.admin, &counter.limit);
             let given = borrowed(&counter.entries);
-            let mut row = self.row(&counter.limit, counter.key, &given);
-            row.counter = self.fallback_text(&counter);
-            if let Some(rule) = counter.limit.rule {
-                row.value = value_of(self.admin, rule, &given);
-                // An id does not tell the key's plan.
-                if target.has_id() && rule.tiers.is_some() || lacks_plan(self.admin, rule, &given) {
-                    row.limit = None;
-                    row.remaining = None;
-                    row.unlimited = false;
-                }
-                // A part of the key may be a lookup's value, and peers may differ in that lookup.
-                for part in &rule.descriptors {
-                    gaps.of_versions(&String::from_utf8_lossy(&part.key));
-                }
+            let rule = counter.limit.rule;
+            for mut row in self.rows(&counter.limit, counter.key, &given, given.len()) {
+                row.counter = self.fallback_text(&counter);
+                row.value = rule.and_then(|rule| value_of(self.admin, rule, &given));
+                usage.extend([row]);
             }
-            usage.extend([row]);
-            gaps.of_rule(self.admin, &counter.limit);
+            // A part of the key may be a lookup's value, and peers may differ in that lookup.
+            for part in rule.iter().flat_map(|rule| &rule.descriptors) {
+                gaps.of_versions(&String::from_utf8_lossy(&part.key));
+            }
+            self.add_gaps_of(&mut gaps, &counter.limit);
         }
         if usage.is_empty() && self.period == Period::Previous {
             return Err(period::none_before(target.limiter));

@@ -1,5 +1,5 @@
-//! The POST routes: resets, bans, exemptions and flags. Each response says whether the change is
-//! cluster-wide.
+//! The POST routes: resets, bans, exemptions, adjustments and flags. Each response says whether the
+//! change is cluster-wide.
 //!
 //! An operator must be able to trust a ban, so the answer to a ban or an exemption says where it
 //! falls short:
@@ -33,6 +33,7 @@
 //! emits no event.
 // defines: ban-22
 
+mod adjust;
 pub(crate) mod client;
 pub mod commands;
 mod decree;
@@ -40,8 +41,8 @@ mod key;
 mod reset;
 
 use gabion_driver::{ControlError, DriverHandle};
-use gabion_rule::Share;
 use gabion_rule::manual::Kind;
+use gabion_rule::{Share, adjustment};
 use gabion_support::prose::listed;
 
 use crate::reply::FlagChange;
@@ -71,6 +72,8 @@ pub async fn write(admin: &dyn Admin, controller: Controller<'_>, request: &Requ
         Some(Route::Reset) => reset::reset(admin, controller, request).await,
         Some(Route::Ban) => give(admin, controller, Kind::Ban, request).await,
         Some(Route::Exempt) => give(admin, controller, Kind::Exemption, request).await,
+        Some(Route::Grant) => adjust(admin, controller, adjustment::Kind::Grant, request),
+        Some(Route::Correct) => adjust(admin, controller, adjustment::Kind::Correction, request),
         Some(Route::SetFlag) => set_flag(admin, controller, request).await,
         _ => Err(request.unrouted()),
     };
@@ -89,6 +92,21 @@ async fn give(
     } else {
         key::give(admin, controller, kind, request).await?
     };
+    unless_stopping(controller, response)
+}
+
+/// Gives a grant or a correction.
+fn adjust(
+    admin: &dyn Admin,
+    controller: Controller<'_>,
+    kind: adjustment::Kind,
+    request: &Request,
+) -> Result<Response, Response> {
+    let change = adjust::carry_out(admin, controller, kind, request)?;
+    unless_stopping(controller, Response::reply(change))
+}
+
+fn unless_stopping(controller: Controller<'_>, response: Response) -> Result<Response, Response> {
     // The driver replicates the command from the table. This is checked after the write, because a
     // driver that begins to stop only later still reads the table. spec: ban-22
     if controller.driver.is_some_and(DriverHandle::is_stopping) {

@@ -68,7 +68,7 @@ fn is_about_limits(name: &[u8]) -> bool {
 }
 
 /// Builds the response to a denied request. The denying rule may have a denial of its own, with
-/// further headers, a body and a content type. `families` is `None` for no rate-limit headers.
+/// a status, further headers and a body. `families` is `None` for no rate-limit headers.
 pub(crate) fn rejection(
     host: &HostStream<'_>,
     decision: &Decision<'_>,
@@ -95,7 +95,7 @@ pub(crate) fn rejection(
     }
     let body = denial.and_then(|denial| denial.body.clone());
     Rejection {
-        status,
+        status: denial.and_then(|denial| denial.status).unwrap_or(status),
         headers,
         body: body.unwrap_or_default(),
     }

@@ -27,6 +27,7 @@ pub fn deferrable(rules: &RuleTable) -> BTreeSet<u64> {
             && rules.exact_name(index).is_none()
             && rules.meter(index).is_none()
             && rule.tiers.is_none()
+            && rule.calendar.is_none()
             && !is_deferred(rules, index)
             && rules.notify(index).is_none()
             && !billed.contains(&rule_id(rules, index));

@@ -236,6 +236,7 @@ fn rejection(decision: &Decision<'_>, request: &Parts) -> Response<String> {
         insert(headers, "content-type", content_type.as_bytes());
         *response.body_mut() = text;
     }
-    *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
+    let status = denial.and_then(|denial| StatusCode::from_u16(denial.status?).ok());
+    *response.status_mut() = status.unwrap_or(StatusCode::TOO_MANY_REQUESTS);
     response
 }

@@ -30,6 +30,8 @@ pub(crate) struct Answer {
     pub(crate) remaining: Option<u32>,
     /// How long a lease lasts if the request holds anything.
     pub(crate) lease_life_ns: Option<u64>,
+    /// The `status` of the rule that has denied the call. The protobuf response has no such field.
+    pub(crate) denial_status: Option<u16>,
     /// What only the reply to an application has.
     pub(crate) details: Option<Box<Details>>,
 }
@@ -40,6 +42,7 @@ impl From<RateLimitResponse> for Answer {
             response,
             remaining: None,
             lease_life_ns: None,
+            denial_status: None,
             details: None,
         }
     }

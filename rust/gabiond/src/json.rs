@@ -149,7 +149,7 @@ impl Endpoint {
         };
         let deadline = http_port::deadline(headers);
         let answer = match self.service.decide_async(request, deadline, span).await {
-            Ok(answer) => answer,
+            Ok(answer) => answer.response,
             Err(why) => return bad_request(why), // the service has reported it
         };
         let status = match answer.overall_code() {

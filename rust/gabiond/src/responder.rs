@@ -109,7 +109,15 @@ impl Responder {
                 .enforced
                 .map(|finding| finding.charge.verdict.reading.remaining),
             lease_life_ns: lease_life_ns(&self.rules, summary.checks()),
+            denial_status: match summary.enforced {
+                Some(found) if summary.denied => self.status_of(found.check.rule),
+                _ => None,
+            },
             details: None,
         }
+    }
+
+    fn status_of(&self, rule: gabion_rule::RuleIdx) -> Option<u16> {
+        self.rules.rule(rule)?.denial.as_ref()?.status
     }
 }

@@ -167,7 +167,7 @@ impl Service {
         request: RateLimitRequest,
         deadline: Option<Instant>,
         span: Option<traces::Call>,
-    ) -> Result<RateLimitResponse, &'static str> {
+    ) -> Result<Answer, &'static str> {
         if let Err(why) = self.validate(&request) {
             if let Some(span) = span {
                 span.end(&request, Err(why));
@@ -177,9 +177,9 @@ impl Service {
         if gives_back(&request) {
             // Only gRPC calls are timed.
             let timing = Timing { span, timer: None };
-            Ok(self.take_back(request, deadline, timing).await.response)
+            Ok(self.take_back(request, deadline, timing).await)
         } else {
-            Ok(self.answer_async(request, deadline, span).await.response)
+            Ok(self.answer_async(request, deadline, span).await)
         }
     }
 

@@ -97,20 +97,26 @@ pub fn report_invalid_limit(rules: &RuleTable, rule: RuleIdx, error: &RuleError)
     if !THROTTLE.pass(monotonic_now()) {
         return;
     }
-    // Such a value is not ignored: the request gets the nearest limit that the rule can count.
-    if *error == RuleError::LimitApproximated {
+    // The value may be a client's text.
+    let why = masked_message(&error.to_string())
+        .replace(gabion_observe::sampling::text::is_unprintable, "?");
+    if error.setting().starts_with("window.") {
+        tracing::warn!(
+            event = "invalid_period",
+            "rule {}: a request's date or zone is unreadable, so the rule's own applies: {why}",
+            rule.name
+        );
+    } else if *error == RuleError::LimitApproximated {
+        // Such a value is not ignored: the request gets the nearest limit that the rule can count.
         tracing::warn!(
             event = "invalid_limit",
             "rule {}: a request's limit_from is too large or too small: {error}",
             rule.name
         );
     } else {
-        // The value may be a client's text.
-        let error = masked_message(&error.to_string())
-            .replace(gabion_observe::sampling::text::is_unprintable, "?");
         tracing::warn!(
             event = "invalid_limit",
-            "rule {}: a request's limit_from is not a limit, so it was ignored: {error}",
+            "rule {}: a request's limit_from is not a limit, so it was ignored: {why}",
             rule.name
         );
     }

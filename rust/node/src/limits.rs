@@ -90,8 +90,9 @@ pub const MAX_TOMBSTONES: usize = 4_096;
 pub(crate) const REGISTERS_PER_FRAME: usize = 24;
 /// The most bans and liftings of bans that a member stores. spec: ban-6
 pub(crate) const MAX_BANS: usize = 65_536;
-/// The most manual bans and exemptions that a member stores. spec: ban-13
-pub(crate) const MAX_MANUAL: usize = 4 * gabion_rule::manual::ACTIVE_MAX;
+/// The most registers of bans, exemptions and adjustments that a member stores. spec: ban-13
+pub(crate) const MAX_MANUAL: usize =
+    4 * gabion_rule::manual::ACTIVE_MAX + 2 * gabion_rule::adjustment::KEPT_MAX;
 /// The size of the cache of per-key limits. spec: rep-26
 pub(crate) const KEY_LIMIT_ENTRIES: usize = 16_384;
 /// The most keys whose denials a member offers to its peers. spec: ban-8

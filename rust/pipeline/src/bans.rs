@@ -110,7 +110,10 @@ impl Check {
         }
         let client = self.banned_client(store, at_millis(now_ms));
         let of_client = client.map(|client| (Kind::Ban, client.hold.until_ms));
-        let terms = keys.manual(self.key, now_ms).into_iter().chain(of_client);
+        let terms = keys
+            .manual(self.customer(), now_ms)
+            .into_iter()
+            .chain(of_client);
         let bans = terms.filter(|(kind, _)| *kind == Kind::Ban);
         Some(bans.map(|(_, until_ms)| until_ms).max().unwrap_or(now_ms))
     }

@@ -9,6 +9,7 @@ use gabion_table::limits::CHARGES_MAX;
 use gabion_table::{Charge, FailOpen, Table};
 
 use super::bans::{BanState, Banned};
+use super::calendar::end_with_periods;
 use super::exact::overrule;
 use super::manual::LazyClient;
 use super::metered::{Action, Sight};
@@ -30,6 +31,35 @@ impl Check {
     #[inline]
     fn is_judged_by_table(&self) -> bool {
         !self.is_impossible() && self.overdraft.is_none()
+    }
+
+    /// Applies what only the table knows: the running period, and an operator's decisions.
+    #[inline(always)]
+    fn follow_table<S: Store>(
+        &mut self,
+        store: &S,
+        table: &Table<S::Mem>,
+        client: &mut LazyClient,
+        now: ClusterTime,
+    ) {
+        if self.renewal.is_some() {
+            self.find_period(table, now);
+        }
+        let Some(keys) = table.denied_keys() else {
+            return;
+        };
+        // Two cheap tests rule out most checks: whether any network is banned or exempt, and
+        // whether this key may be.
+        if keys.has_clients() || keys.may_be_manual(self.customer()) {
+            self.follow_manual(store, table, client, now);
+        }
+        if let Some(limit) = self.noted_limit() {
+            // The gossip thread judges by a key's own limit how urgent its hits are.
+            keys.note_limit(self.key, limit);
+        }
+        if keys.may_be_adjusted(self.key) {
+            self.follow_adjustments(table, now);
+        }
     }
 
     /// What the check asks of the table. A check that only reads, such as a slot or one that is
@@ -194,6 +224,7 @@ impl Batch {
             self.strike(store, &rulings, &mut banned, now);
         }
         overrule(&rulings, &self.checks, &mut self.charges, denied);
+        self.conclude_periods(store, now);
         banned.apply(&mut self.charges, now);
         denied
     }
@@ -217,6 +248,7 @@ impl Batch {
         let denied = merged(&self.checks, &mut self.charges, &mut |checks, charges| {
             scaled::run(store, checks, charges, Action::Preview(sight), now)
         });
+        end_with_periods(&self.checks, &mut self.charges, now);
         banned.apply(&mut self.charges, now);
         if denied || is_banned {
             waits::extend_hopeless(&self.checks, &mut self.charges);
@@ -228,8 +260,7 @@ impl Batch {
         summary
     }
 
-    /// Builds the charges, applies manual bans and exemptions, and returns whether one table call
-    /// can decide them all.
+    /// Builds the charges, and returns whether one table call can decide them all.
     #[inline(always)]
     fn prepare(&mut self, store: &impl Store, now: ClusterTime) -> bool {
         let checks = &mut *self.checks;
@@ -245,20 +276,12 @@ impl Batch {
             {
                 table.prefetch_key(check.index, check.key); // so that their cache misses overlap
             }
-            if let (Some(table), Some(keys)) = (table, table.and_then(Table::denied_keys)) {
-                // Two cheap tests rule out most checks: whether any network is banned or exempt,
-                // and whether this key may be.
-                if keys.has_clients() || keys.may_be_manual(check.key) {
-                    check.follow_manual(store, table, &mut client, now);
-                }
-                if let Some(limit) = check.limit {
-                    // The gossip thread judges by a key's own limit how urgent its hits are.
-                    keys.note_limit(check.key, limit);
-                }
+            if let Some(table) = table {
+                check.follow_table(store, table, &mut client, now);
             }
             self.charges.push(check.charge());
             // The table alone can decide only plain checks of one zone.
-            one_call &= check.zone == zone && !check.is_impossible();
+            one_call &= check.zone == zone && !check.is_impossible() && check.renewal.is_none();
             one_call &= matches!(check.standing, Standing::Counted | Standing::Unlimited(_));
             one_call &= !check.is_metered(store) || check.is_plain_settlement(store);
         }

@@ -118,9 +118,11 @@ impl Finding<'_> {
             };
             // The hits in the key's other rows. Without any, only a coarse row changes the claim.
             let beside = check.hits_beside(tally, table, now);
-            if beside > 0 || tally == Tally::Coarse {
+            let correction = check.correction(table, now);
+            if beside > 0 || correction != 0 || tally == Tally::Coarse {
                 let unit = u64::from(tally.unit(check.meter.unit));
                 let limit = check.full_limit().unwrap_or(ask.limit.into());
+                let limit = limit.saturating_sub_signed(correction);
                 ask.row = tally.key(check.key);
                 ask.hits = narrow(check.hits.div_ceil(unit));
                 ask.limit = narrow(limit.saturating_sub(beside).div_ceil(unit).max(1));
@@ -279,7 +281,7 @@ pub(super) fn overrule(
         let local = charge.verdict.reading;
         // An owner's reading is in its row's units, and leaves out slots. It can therefore replace
         // the local reading only for a rule that counts plain hits.
-        let is_plain = check.meter.is_plain() && check.full_limit == 0;
+        let is_plain = check.meter.is_plain() && check.full_limit == 0 && !check.is_adjusted;
         match *ruling {
             // The wait is the longer of two: the queue knows who else waits, and the local counter
             // knows what has been charged since. `HELD_WAIT_NS` is only a guess, so it is ignored.

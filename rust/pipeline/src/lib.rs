@@ -24,8 +24,10 @@ use gabion_table::{Charge, Mem, Overdraft, Table};
 use smallvec::SmallVec;
 
 pub mod activity;
+mod adjusted;
 pub mod allowance;
 pub mod bans;
+pub mod calendar;
 pub mod caller;
 mod charge;
 pub mod clients;
@@ -52,6 +54,7 @@ mod waits;
 pub mod wake;
 
 use bans::{Ban, BanState};
+use calendar::Renewal;
 use clients::Client;
 pub use descriptor::{Descriptor, Entry};
 pub use finding::{Finding, Summary};
@@ -101,7 +104,7 @@ pub trait Rules {
     }
     /// Reports that the attribute which a rule's `limit_from` names holds no valid limit, so that
     /// the tier's or the rule's limit applies. It also reports a limit that the rule can only
-    /// approximate.
+    /// approximate, and an unreadable date or zone of its calendar.
     fn report_invalid_limit(&self, _rule: RuleIdx, _error: &RuleError) {}
     /// Reports that a request has no number for an attribute of a rule's price.
     fn report_invalid_price(&self, _rule: RuleIdx, _attribute: &str) {}
@@ -211,6 +214,12 @@ pub struct Check {
     standing: Standing,
     /// Whether its hits come from the adapter, or from its rule's price.
     priced: PricedBy,
+    /// Set if its rule has a calendar. A decision then puts the period into `key`.
+    renewal: Option<Renewal>,
+    /// Set if an operator has given its counter a grant or a correction.
+    is_adjusted: bool,
+    /// Set once its limit includes the grants.
+    has_grants: bool,
 }
 
 impl Check {
@@ -245,6 +254,9 @@ impl Check {
             scale: 0,
             standing: Standing::Counted,
             priced: PricedBy::Adapter,
+            renewal: None,
+            is_adjusted: false,
+            has_grants: false,
         }
     }
 

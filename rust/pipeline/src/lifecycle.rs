@@ -28,6 +28,7 @@ mod single;
 mod waiting;
 
 use gabion_admit::exact::{Claim, Ending, Hold, Ruling};
+use gabion_rule::calendar::Anchor;
 use gabion_rule::in_flight::Part;
 use gabion_rule::own_limits::rows::is_kin;
 use gabion_rule::{ClusterTime, Counted, Holds, RuleIdx};
@@ -165,6 +166,11 @@ impl Decided {
         }
     }
 
+    /// The time of the decision.
+    pub fn now(self) -> ClusterTime {
+        self.now
+    }
+
     fn summary(self, batch: &Batch) -> Summary<'_> {
         let mut summary = Summary::new(self.is_denied, &batch.checks, &batch.charges);
         summary.denied_by_quotas = self.is_denied_by_quotas;
@@ -183,6 +189,8 @@ struct Pending {
     holds: Holds,
     /// Whether the status is one that the rule does not charge.
     is_waived: bool,
+    /// The request's periods, if its rule has a calendar.
+    anchor: Option<Anchor>,
 }
 
 /// What one request waits for, holds and still owes. It holds nothing by default.
@@ -216,6 +224,7 @@ impl Lifecycle {
     ) -> Option<Vec<Claim>> {
         self.end = terms.end;
         batch.takes_slots = true;
+        batch.find_periods(host, now);
         terms.estimate.apply(batch);
         if self.wait.is_some() || queue::has_any(batch, host) {
             return self.begin_queued(batch, host, terms, now);
@@ -403,6 +412,7 @@ impl Pending {
             rule: check.rule,
             holds: check.meter.holds,
             is_waived: false,
+            anchor: check.renewal.map(|renewal| renewal.anchor),
         }
     }
 

@@ -25,7 +25,8 @@ pub(super) fn has_manual(table: &Table<impl Mem>, checks: &[Check]) -> bool {
 
 #[cold]
 fn any_may_be_manual(keys: &DeniedKeys, checks: &[Check]) -> bool {
-    checks.iter().any(|check| keys.may_be_manual(check.key))
+    let mut all = checks.iter();
+    all.any(|check| keys.may_be_manual(check.customer()) || keys.may_be_adjusted(check.key))
 }
 
 impl Batch {
@@ -86,8 +87,8 @@ impl Check {
         now_ms: u64,
     ) -> Option<Kind> {
         let mut of_key = None;
-        if keys.may_be_manual(self.key) {
-            of_key = keys.manual(self.key, now_ms).map(|(kind, _)| kind);
+        if keys.may_be_manual(self.customer()) {
+            of_key = keys.manual(self.customer(), now_ms).map(|(kind, _)| kind);
         }
         if !keys.has_clients() {
             return of_key;

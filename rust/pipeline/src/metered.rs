@@ -69,7 +69,7 @@ impl Check {
     /// has had a refund, all its checks do, since any of its keys may have refunds to subtract.
     #[inline(always)]
     pub(super) fn is_metered(&self, store: &impl Store) -> bool {
-        self.full_limit > 0 || self.meets_refunds(store)
+        self.full_limit > 0 || self.is_adjusted || self.meets_refunds(store)
     }
 
     #[inline(always)]
@@ -84,7 +84,7 @@ impl Check {
     pub(super) fn is_plain_settlement(&self, store: &impl Store) -> bool {
         let is_settlement = self.counted == Counted::Late && self.meter.holds == Holds::Reservation;
         let is_in_hits = self.meter.unit == 1 && self.scale == 0 && !self.is_large();
-        is_settlement && is_in_hits && !self.meets_refunds(store)
+        is_settlement && is_in_hits && !self.is_adjusted && !self.meets_refunds(store)
     }
 
     /// The hits in one unit of its slots and reservations.
@@ -168,8 +168,8 @@ struct Offsets<'s, M: Mem> {
     unit: u64,
     /// The refunds of the row, in units.
     refunded: u64,
-    /// The hits that the row's count leaves out: *remainders* (hits that made no whole unit), and
-    /// the key's other rows. Refunded remainders can make it negative.
+    /// The hits that the row's count leaves out: *remainders* (hits that made no whole unit), the
+    /// key's other rows, and an operator's corrections. It can be negative.
     rest: i128,
     /// Whether those include hits in the key's other rows.
     has_other_rows: bool,
@@ -233,6 +233,7 @@ impl<'s, M: Mem> Offsets<'s, M> {
     fn read(&mut self, now: ClusterTime) {
         let index = self.check.index;
         let row = self.row();
+        self.rest = self.check.correction(self.table, now).into();
         // Single hits leave no remainders, and a rule's first further row sets its flag of refunds.
         if self.unit == 1 && self.tally == Tally::Ordinary && !self.table.has_refunds(index) {
             return;
@@ -241,7 +242,7 @@ impl<'s, M: Mem> Offsets<'s, M> {
         let beside = self.check.hits_beside(self.tally, self.table, now);
         let charged_rest = self.table.remainder(index, row, now);
         let refunded_rest = self.table.remainder(index, row.refunds(), now);
-        self.rest = i128::from(beside) + i128::from(charged_rest) - i128::from(refunded_rest);
+        self.rest += i128::from(beside) + i128::from(charged_rest) - i128::from(refunded_rest);
         self.has_other_rows = beside > 0;
     }
 
@@ -385,7 +386,9 @@ impl<'s, M: Mem> Offsets<'s, M> {
             used,
         };
         // An empty row has no reset time, but the key can have hits in its other rows.
-        if reading.reset_ns == 0 && (self.has_other_rows || self.tally == Tally::Coarse) {
+        let has_other_hits =
+            self.has_other_rows || self.tally == Tally::Coarse || check.is_adjusted;
+        if reading.reset_ns == 0 && has_other_hits {
             let plan = self.table.plan(check.index);
             reading.reset_ns = plan.map_or(0, |plan| plan.epoch_rest_ns(now));
         }

@@ -43,6 +43,7 @@ pub enum Company {
 struct Needs {
     bans: bool,
     slots: bool,
+    periods: bool,
     /// Whether a denial may have to wait in a queue instead.
     queue: bool,
 }
@@ -70,6 +71,7 @@ impl Needs {
                 needs.slots = true;
             }
             needs.bans |= check.ban != BanState::Off;
+            needs.periods |= check.renewal.is_some();
             if demand == Demand::Turn {
                 let has_queue = rules.queue(check.rule).is_some();
                 needs.queue |= has_queue;
@@ -124,12 +126,18 @@ impl Batch {
         now: ClusterTime,
     ) -> Option<bool> {
         let needs = Needs::of(&self.checks, rules, store, means)?;
+        if needs.periods {
+            self.charge_periods(table, now)?;
+        }
         let decide = |batch: &mut Batch| {
             let denied = if needs.slots {
                 batch.decide_with_slots(store, table, now)?
             } else {
                 in_zone(store, batch.checks[0].zone, &mut batch.charges, now)
             };
+            if needs.periods {
+                batch.conclude_periods(store, now);
+            }
             (!denied || !needs.queue).then_some(denied)
         };
         if !needs.bans {
@@ -138,7 +146,7 @@ impl Batch {
         let mut banned = Banned::default();
         let is_banned = self.find_bans(store, &mut banned, now);
         let denied = match is_banned {
-            true if needs.slots => return None,
+            true if needs.slots || needs.periods => return None,
             true => {
                 table.refuse(&mut self.charges, now);
                 true
@@ -147,6 +155,26 @@ impl Batch {
         };
         self.conclude_bans(store, &mut banned, now);
         Some(denied)
+    }
+
+    /// Directs the charges under a calendar to the counters of their periods. `None` if an operator
+    /// has adjusted one of those.
+    #[inline(never)]
+    fn charge_periods(&mut self, table: &Table<impl Mem>, now: ClusterTime) -> Option<()> {
+        for (check, charge) in self.checks.iter_mut().zip(&mut self.charges) {
+            if check.renewal.is_none() {
+                continue;
+            }
+            check.find_period(table, now);
+            if check.adjustments(table, now).is_some() {
+                return None;
+            }
+            if let (Some(limit), Some(keys)) = (check.limit, table.denied_keys()) {
+                keys.note_limit(check.key, limit);
+            }
+            charge.key = check.key;
+        }
+        Some(())
     }
 
     /// Takes the slots between the table's two phases. A request that a counter denies thus takes

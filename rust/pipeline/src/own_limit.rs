@@ -31,7 +31,7 @@ pub(super) enum Standing {
 
 impl Check {
     /// The same check with the numbers of `limit`. 0 and `unlimited` have none, and change nothing.
-    fn with_limit(mut self, limit: OwnLimit) -> Check {
+    pub(super) fn with_limit(mut self, limit: OwnLimit) -> Check {
         match limit {
             OwnLimit::Window { units, hits } => {
                 self.limit = Some(units);
@@ -116,6 +116,17 @@ impl Check {
             standing,
             ..*self
         };
+    }
+
+    /// The limit that the table remembers for its key, as the gossip thread and the admin API read
+    /// it. It leaves out grants, and 0 stands for none.
+    #[inline]
+    pub(super) fn noted_limit(&self) -> Option<u32> {
+        match self.standing {
+            _ if self.has_grants => None,
+            Standing::Closed => Some(0),
+            _ => self.limit,
+        }
     }
 
     /// The one number from which a charge after the response rebuilds this limit: a token bucket's

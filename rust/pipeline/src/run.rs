@@ -285,9 +285,9 @@ fn has_exceptions(table: &Table<impl Mem>) -> bool {
             .is_some_and(|keys| keys.has_exceptions())
 }
 
-/// Whether a rule has refunds, or an operator has banned or exempted a key or the client. The rules
-/// do not show these, since they arise at run time, so selection cannot mark such a request as
-/// rare.
+/// Whether a rule has refunds, or an operator has banned, exempted or adjusted a key or the client.
+/// The rules do not show these, since they arise at run time, so selection cannot mark such a
+/// request as rare.
 #[inline(never)]
 fn is_exception<S: Store>(
     store: &S,
@@ -302,7 +302,9 @@ fn is_exception<S: Store>(
     let Some(keys) = table.denied_keys() else {
         return false;
     };
-    if checks.iter().any(|check| keys.may_be_manual(check.key)) {
+    let is_manual =
+        |check: &Check| keys.may_be_manual(check.key) || check.adjustments(table, now).is_some();
+    if checks.iter().any(is_manual) {
         return true;
     }
     let now_ms = now.as_millis();

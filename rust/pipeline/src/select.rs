@@ -10,7 +10,6 @@ use std::hint::cold_path;
 use std::net::IpAddr;
 
 use gabion_rule::billed::name_customer;
-use gabion_rule::block_lists;
 use gabion_rule::limits::MAX_DESCRIPTOR_ENTRIES;
 use gabion_rule::lists::is_awaited_by;
 use gabion_rule::own_limits::{self, OwnLimit, is_deferred};
@@ -22,10 +21,12 @@ use gabion_rule::{
     Applies, Counted, Dropped, Entries, FlagIdx, Key, KeyHasher, Matching, Meter, Mode, Rule,
     RuleIdx, RuleTable, Scan, Share, Values,
 };
+use gabion_rule::{block_lists, calendar};
 use gabion_table::Overdraft;
 use smallvec::SmallVec;
 
 use super::bans::BanState;
+use super::calendar::Renewal;
 use super::{Batch, Check, Descriptor, INLINE_CHECKS, Means, Rules};
 
 /// What one descriptor of a request costs.
@@ -559,6 +560,10 @@ fn push_with_options(
     if price::any(table) {
         check.price(rules, values);
     }
+    if check.renewal.is_some() {
+        let invalid = |error: &_| rules.report_invalid_limit(index, error);
+        check.renewal = calendar::of_request(table, index, values, invalid).map(Renewal::new);
+    }
     // The rule's limit depends on the request, by `tiers` or `limit_from`.
     if is_deferred(table, index)
         && let Some(rule) = table.rule(index)
@@ -612,6 +617,9 @@ impl Check {
         check.awaits_only_attempts = table.queue(rule).is_some_and(|queue| queue.is_implied);
         check.notifies = table.notify(rule).is_some();
         check.counts_values = written.is_some_and(|rule| !rule.metric_values.is_empty());
+        if let Some(calendar) = written.and_then(|rule| rule.calendar.as_ref()) {
+            check.renewal = Some(Renewal::new(calendar.anchor));
+        }
         if let Some(meter) = table.meter(rule) {
             check = metered(check, table, *meter);
         }

@@ -3,6 +3,8 @@
 //! So that most requests cost no further read, the finding alone gives an upper bound, and the
 //! counter is read again only if that passes a threshold. spec: evt-2
 
+use std::ops::Range;
+
 use gabion_admit::Plan;
 use gabion_rule::limits::CALENDAR_MONTH_NS;
 use gabion_rule::{ClusterTime, Counted, Holds, Mode, Rule};
@@ -26,8 +28,16 @@ pub struct Period {
 }
 
 impl Period {
-    /// The period around `now`; `None` if the rule has no window.
-    pub fn of(rule: &Rule, now: ClusterTime) -> Option<Period> {
+    /// The period of a check that was decided at `now`; `None` if its rule has no window.
+    pub fn of_check(check: &Check, rule: &Rule, now: ClusterTime) -> Option<Period> {
+        match check.period() {
+            Some(Range { start, end }) => Some(Period { start, end }),
+            None => Period::of(rule, now),
+        }
+    }
+
+    /// The period around `now` that all keys of a rule share.
+    fn of(rule: &Rule, now: ClusterTime) -> Option<Period> {
         let window_ns = rule.algorithm.window_ns()?;
         // Only the plan's calendar is used, so its limit is arbitrary. `epoch_rest_ns` is the time
         // until the current fixed window ends.

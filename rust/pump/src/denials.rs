@@ -172,9 +172,14 @@ impl Exchange {
         let head = node.control_head();
         let mut has_changed = false;
         if self.register_cursor < head {
+            let mut is_adjusted = false;
             for entry in node.manual_since(self.register_cursor) {
                 keys.merge_manual(&entry.manual, now_ms);
+                is_adjusted |= entry.manual.topic == Topic::Adjustment;
                 has_changed = true;
+            }
+            if is_adjusted {
+                keys.add_up_adjustments(now_ms);
             }
             // Bans under a scope that is not shared are ignored. Exemptions are stored under such a
             // scope, so a ban could otherwise imitate one.

@@ -199,7 +199,7 @@ impl Algorithm {
 
     /// The tag and the numbers that go into the identity of a rule's counters.
     ///
-    /// A tag is one byte that names the algorithm. The `identity` module uses tags 5 to 7 for other
+    /// A tag is one byte that names the algorithm. The `identity` module uses tags 5 to 8 for other
     /// things, so a new algorithm must skip them. A token bucket's rate and burst enter only
     /// through its epoch. Without `with_epoch`, its identity therefore survives any change of
     /// either.

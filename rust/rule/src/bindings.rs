@@ -64,6 +64,9 @@ pub(crate) struct Bindings {
     pub(crate) tier: AttributeRef,
     /// The attribute whose value is itself the limit.
     pub(crate) limit_from: AttributeRef,
+    /// The attributes that have the date and the time zone of the rule's calendar.
+    pub(crate) starts: AttributeRef,
+    pub(crate) zone: AttributeRef,
     /// The attribute among whose values the rule's flag selects when it is set to a percentage.
     pub(crate) flag_by: AttributeRef,
     /// The same for the flag that decides whether the charge waits for the response.
@@ -102,11 +105,16 @@ impl Bound {
         let keys = binder.bind_all(key_names)?;
         let only_if = binder.condition(&rule.only_if)?;
         let except_if = binder.condition(&rule.except_if)?;
+        let calendar = rule.calendar.as_deref();
+        let starts = calendar.and_then(|calendar| calendar.starts_from.as_deref());
+        let zone = calendar.and_then(|calendar| calendar.zone_from.as_deref());
         let rest = Bindings {
             keys,
             path_value: binder.condition(path_value(rule).as_slice())?,
             tier: binder.bind(rule.tiers.as_ref().map(Tiers::by))?,
             limit_from: binder.bind(rule.limit_from())?,
+            starts: binder.bind(starts.map(str::as_bytes))?,
+            zone: binder.bind(zone.map(str::as_bytes))?,
             flag_by: binder.bind(by(rule.switch.as_ref()))?,
             charge_flag_by: binder.bind(by(rule.charge_switch()))?,
             log: binder.bind_all(log_fields.map(|name| name.as_bytes()))?,

@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::attributes::Glob;
+use crate::calendar::CalendarConfig;
 use crate::condition::Alternative;
 use crate::duration::DurationText;
 use crate::error::Place;
@@ -62,11 +63,8 @@ pub struct RuleConfig {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate: Option<WrittenRate>,
     /// The window; the rate's period by default.
-    #[serde(
-        deserialize_with = "parse::window",
-        skip_serializing_if = "Option::is_none"
-    )]
-    pub window: Option<DurationText>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub window: Option<WindowConfig>,
     /// The step by which the window slides; the whole window by default.
     #[serde(
         deserialize_with = "parse::bucket",
@@ -220,6 +218,12 @@ pub struct RuleConfig {
         skip_serializing_if = "Option::is_none"
     )]
     pub log: Option<LogLine>,
+    /// The HTTP status of a denial.
+    #[serde(
+        deserialize_with = "parse::status",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub status: Option<u16>,
     /// The body of a denial.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub raw_body: Option<String>,
@@ -309,6 +313,16 @@ pub enum PaceWord {
     Exact,
     /// Each member has a fixed share.
     Strict,
+}
+
+/// The value of `window`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
+pub enum WindowConfig {
+    /// A length, as in `window: 5m`.
+    Length(DurationText),
+    /// A mapping, as in `window: {calendar: day, zone: Europe/Berlin}`.
+    Calendar(#[serde(serialize_with = "print::on_one_line")] CalendarConfig),
 }
 
 /// The value of `queue`.

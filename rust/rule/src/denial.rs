@@ -1,4 +1,4 @@
-//! A rule's custom response to a denied request: its body, content type and extra headers.
+//! A rule's custom response to a denied request: its status, body and extra headers.
 //!
 //! The values are validated here when the configuration loads, because the adapters copy them into
 //! HTTP responses. Validation bounds their size, and prevents header injection by rejecting line
@@ -10,7 +10,7 @@ use crate::limits::{
     MAX_CONTENT_TYPE_BYTES, MAX_RAW_BODY_BYTES, MAX_RAW_HEADER_BYTES, MAX_RAW_HEADERS,
 };
 
-/// The body, headers or both that a rule sends when it denies a request.
+/// The status, body and headers that a rule sends when it denies a request.
 ///
 /// `raw_body` is the body, of 1 to 16,384 bytes, and `raw_body_type` is its media type, of 1 to 128
 /// visible ASCII characters. In nginx they override `gabion_reject_body`, which overrides error
@@ -22,6 +22,8 @@ use crate::limits::{
 // defines: rule-31, pol-18
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Denial {
+    /// The HTTP status, from 400 to 599. `None` selects the adapter's setting.
+    pub status: Option<u16>,
     /// The body, 1 to [`MAX_RAW_BODY_BYTES`] bytes. `None` selects the adapter's default.
     pub body: Option<String>,
     /// The `content-type`, in visible ASCII and spaces. `None` selects the adapter's default.
@@ -64,6 +66,7 @@ impl Denial {
             });
         }
         Ok(Denial {
+            status: None,
             body: Some(body.to_owned()),
             content_type: content_type.map(str::to_owned),
             headers: Vec::new(),

@@ -56,12 +56,13 @@ pub fn of_usage(table: &RuleTable, rule: RuleIdx) -> impl Iterator<Item = &[u8]>
         .chain(price.into_iter().flat_map(Price::names).map(str::as_bytes))
 }
 
-/// The attributes that a rule names in its key, conditions, tiers, `limit_from` and flags, once for
-/// each use. Those of its prices, queue and log are left out; the module comment says why.
+/// The attributes that a rule names in its key, conditions, limit, window and flags, once for each
+/// use. Those of its prices, queue and log are left out; the module comment says why.
 fn named(rule: &Rule) -> impl Iterator<Item = &[u8]> {
     selecting(rule)
         .chain(rule.tiers.iter().map(|tiers| tiers.by()))
         .chain(rule.tiers.iter().filter_map(|tiers| tiers.limit_from()))
+        .chain(rule.calendar_attributes())
         .chain(flags(rule).filter_map(|flag| flag.by.as_deref()))
 }
 

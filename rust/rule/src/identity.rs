@@ -36,6 +36,7 @@ const FLAG_BY_KEY: &[u8; 16] = b"gabion flag by 1";
 const TAG_KEY_ORDER: u8 = 5;
 const TAG_UNIT: u8 = 6;
 const TAG_SCALED: u8 = 7;
+const TAG_CALENDAR: u8 = 8;
 
 /// The tags of a descriptor's value patterns. [`VALUE_SHARED`] is added to the tag of a wildcard
 /// with `shared: true`, whose values all have one counter.
@@ -205,7 +206,7 @@ fn encode_identity(rule: &Rule, with_epoch: bool) -> Encoder {
         out.number(number);
     }
     encode_order(rule, &mut out);
-    // The last two parts change what a stored count means. A limit beyond 32 bits is counted in
+    // The last three parts change what a stored count means. A limit beyond 32 bits is counted in
     // units of several hits. A *scaled* rule is a token bucket with `tiers` or `limit_from`, which
     // counts fractions of its burst instead of hits.
     let unit = rule.unit();
@@ -215,6 +216,9 @@ fn encode_identity(rule: &Rule, with_epoch: bool) -> Encoder {
     }
     if is_scaled(rule) {
         out.byte(TAG_SCALED);
+    }
+    if rule.calendar.is_some() {
+        out.byte(TAG_CALENDAR);
     }
     out
 }
@@ -334,6 +338,9 @@ fn encode_optional(rule: &Rule, out: &mut Encoder) {
     }
     if rule.last {
         out.list("last", &[]);
+    }
+    if let Some(calendar) = &rule.calendar {
+        out.list(&calendar.to_string(), &[]);
     }
 }
 

@@ -14,12 +14,14 @@
 #![forbid(unsafe_code)]
 
 pub mod address_keys;
+pub mod adjustment;
 mod algorithm;
 pub mod amounts;
 pub mod attributes;
 pub mod billed;
 mod bindings;
 pub mod block_lists;
+pub mod calendar;
 mod canonical;
 mod clock;
 mod condition;

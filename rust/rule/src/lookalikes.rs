@@ -136,11 +136,11 @@ pub(crate) fn of_limits(rules: &[Rule], attributes: &Attributes) -> Vec<Notice> 
     found
 }
 
-/// The warning about a rule whose tier or limit comes from a name that resembles `lookup`.
+/// The warning about a rule whose tier, limit or period comes from a name that resembles `lookup`.
 fn misspelt_lookup(rule: &Rule, lookup: &str) -> Option<Notice> {
-    let tiers = rule.tiers.as_ref()?;
-    let written = std::iter::once(tiers.by())
-        .chain(tiers.limit_from())
+    let written = (rule.tiers.iter().map(|tiers| tiers.by()))
+        .chain(rule.limit_from())
+        .chain(rule.calendar_attributes())
         .map(|name| String::from_utf8_lossy(name).into_owned())
         .find(|name| name != lookup && nearest(name, [lookup]).is_some())?;
     let lookup = lookup.to_owned();

@@ -15,6 +15,9 @@ pub const SECONDS_MAX: u32 = 30 * 86_400;
 /// The most bans and exemptions that can be active at one time.
 pub const ACTIVE_MAX: usize = 4_096;
 
+/// The unit of an adjustment's term.
+pub const HOUR_MS: u64 = 3_600_000;
+
 /// The longest reason.
 pub const REASON_BYTES_MAX: usize = 100;
 
@@ -41,11 +44,31 @@ pub enum Topic {
     Client,
     /// The operator's reason for the ban or exemption that has the same kind, key and term.
     Reason,
+    /// A [grant or a correction](crate::adjustment).
+    Adjustment,
+    /// The operator's reason for the adjustment that has the same key.
+    AdjustmentReason,
 }
 
 impl Topic {
     /// All topics.
-    pub const ALL: [Topic; 3] = [Topic::Key, Topic::Client, Topic::Reason];
+    pub const ALL: [Topic; 5] = [
+        Topic::Key,
+        Topic::Client,
+        Topic::Reason,
+        Topic::Adjustment,
+        Topic::AdjustmentReason,
+    ];
+
+    /// When a term ends. That of an adjustment counts hours, because it can last for two years.
+    pub fn until_ms(self, term: Dated) -> u64 {
+        match self {
+            Topic::Key | Topic::Client | Topic::Reason => term.until_ms(),
+            Topic::Adjustment | Topic::AdjustmentReason => {
+                term.at_ms() + u64::from(term.value()) * HOUR_MS
+            }
+        }
+    }
 }
 
 /// Identifies a register.
@@ -86,6 +109,11 @@ impl Manual {
     /// The name of its register.
     pub fn name(&self) -> Name {
         (self.topic, self.kind, self.key)
+    }
+
+    /// When it ends.
+    pub fn until_ms(&self) -> u64 {
+        self.topic.until_ms(self.term)
     }
 
     /// Its network, if it is about clients and well formed.

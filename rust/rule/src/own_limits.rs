@@ -78,6 +78,15 @@ pub enum OwnLimit {
 }
 
 impl OwnLimit {
+    /// A window's limit, under a rule with this unit.
+    pub fn of_hits(hits: u64, unit: u32) -> OwnLimit {
+        let units = match u32::try_from(hits.div_ceil(unit.into())) {
+            Ok(units) if unit == 1 || u128::from(units) <= UNITS_MAX => units,
+            _ => u32::MAX,
+        };
+        OwnLimit::Window { units, hits }
+    }
+
     /// The most hits that one request may have; `None` if that has no bound.
     pub(crate) fn most_hits(self) -> Option<u64> {
         match self {
@@ -245,12 +254,8 @@ impl Basis {
             COARSE_UNITS_MAX * u64::from(Tally::Coarse.unit(self.unit))
         };
         let hits = u64::try_from(wanted).unwrap_or(u64::MAX).clamp(1, most);
-        let units = match u32::try_from(hits.div_ceil(self.unit.into())) {
-            Ok(units) if self.unit == 1 || u128::from(units) <= UNITS_MAX => units,
-            _ => u32::MAX,
-        };
         Nearest {
-            limit: OwnLimit::Window { units, hits },
+            limit: OwnLimit::of_hits(hits, self.unit),
             is_exact: u128::from(hits) == wanted,
         }
     }
@@ -284,7 +289,9 @@ pub fn limit_from(rule: &Rule) -> Option<&[u8]> {
 /// The algorithm that a rule's counters follow. A scaled bucket fills in the same time as the
 /// rule's, but its burst is in parts.
 pub fn counted_algorithm(rule: &Rule) -> Algorithm {
-    if is_scaled(rule) {
+    if let Some(calendar) = &rule.calendar {
+        calendar.anchor.unit.counted(rule.algorithm.limit())
+    } else if is_scaled(rule) {
         rule.algorithm.with_burst_in(parts_of(&rule.algorithm))
     } else {
         rule.algorithm
@@ -614,7 +621,26 @@ impl Checker {
         }
         self.readers
             .iter()
-            .try_for_each(|reader| reader.check(value))
+            .try_for_each(|reader| reader.check(value))?;
+        self.check_keeps_plan(value)
+    }
+
+    /// Refuses a negotiated rate in the place of a plan that another rule needs for its tiers.
+    fn check_keeps_plan(&self, value: &[u8]) -> Result<(), String> {
+        let readers = || self.readers.iter();
+        if readers().any(|reader| reader.has_tier(value)) {
+            return Ok(());
+        }
+        let of_limit = readers().find(|reader| reader.basis.is_some() && !reader.tiers.is_empty());
+        let of_tier = readers().find(|reader| reader.basis.is_none());
+        let (Some(Reader { rule, .. }), Some(other)) = (of_limit, of_tier) else {
+            return Ok(());
+        };
+        Err(format!(
+            "this rate would leave the key without a plan in rule {}; keep the plan here, and put \
+             the rate into a column of its own, for the limit_from of rule {rule}",
+            other.rule
+        ))
     }
 
     /// Why some rule cannot count the limit in this value exactly, and applies the nearest limit

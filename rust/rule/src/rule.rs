@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::address_keys::AddressForm;
 pub use crate::algorithm::{Algorithm, Sliding};
 use crate::bindings::STATUS;
+use crate::calendar::Calendar;
 use crate::condition::{Alternative, Clause, Shown};
 use crate::config::TiersConfig;
 use crate::control::Switch;
@@ -274,6 +275,8 @@ pub struct Rule {
     pub rate: Rate,
     /// The algorithm and its limit.
     pub algorithm: Algorithm,
+    /// Set if the window follows a time zone or a customer's date.
+    pub calendar: Option<Box<Calendar>>,
     /// What happens with the verdict.
     pub mode: Mode,
     /// Set by `mode: quota`, which is a [`Mode::DryRun`] whose violations are also listed in the
@@ -438,6 +441,12 @@ impl Rule {
         }
     }
 
+    /// The attributes that choose a request's periods.
+    pub fn calendar_attributes(&self) -> impl Iterator<Item = &[u8]> {
+        let calendar = self.calendar.iter();
+        calendar.flat_map(|calendar| calendar.attributes())
+    }
+
     /// The attribute whose value is a request's limit.
     pub(crate) fn limit_from(&self) -> Option<&[u8]> {
         self.tiers.as_ref()?.limit_from()
@@ -468,10 +477,10 @@ impl Rule {
         sorted
     }
 
-    /// Whether the rule has no conditions, flag or tiers.
+    /// Whether the rule has no conditions, flag, tiers or calendar.
     pub(crate) fn is_plain(&self) -> bool {
         let unconditional = self.only_if.is_empty() && self.except_if.is_empty();
-        unconditional && self.switch.is_none() && self.tiers.is_none()
+        unconditional && self.switch.is_none() && self.tiers.is_none() && self.calendar.is_none()
     }
 
     /// A one-line summary for people. It omits some settings, such as `log`, and cannot be parsed.
@@ -523,6 +532,9 @@ impl Rule {
             f.write_str(" last")?;
         }
         if let Some(denial) = &self.denial {
+            if let Some(status) = denial.status {
+                write!(f, " status={status}")?;
+            }
             if let Some(body) = &denial.body {
                 write!(f, " raw_body={} bytes", body.len())?;
             }
@@ -612,7 +624,10 @@ impl fmt::Display for Rule {
             write!(f, " concurrency={}", self.algorithm.limit())?;
         } else if !matches!(self.mode, Mode::DenyAll | Mode::Unlimited) {
             write!(f, " rate={}", self.rate_text())?;
-            self.algorithm.write_settings(f, self.full_limit())?;
+            match &self.calendar {
+                Some(calendar) => write!(f, " window={calendar} (limit {})", self.full_limit())?,
+                None => self.algorithm.write_settings(f, self.full_limit())?,
+            }
         }
         if let Some(cardinality) = self.cardinality {
             write!(f, " cardinality={cardinality}")?;

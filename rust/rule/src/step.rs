@@ -96,7 +96,7 @@ impl Step {
             has_flag: rule.switch.is_some(),
             has_charge: rule.charge.is_some(),
             // A rule from an envoyproxy/ratelimit file (`reference`) can rewrite its entries.
-            hashes_values: shared == 0 && rule.reference.is_none(),
+            hashes_values: shared == 0 && rule.reference.is_none() && rule.calendar.is_none(),
             defers_limit: defers_limit(rule),
             status: UNBOUND,
             sole_key: None,
@@ -118,7 +118,7 @@ impl Step {
             && let [attribute] = &*bound.rest.keys
             && part.value == ValuePattern::Any
             && part.fallback.is_none()
-            && self.hashes_values
+            && (self.hashes_values || rule.calendar.is_some())
         {
             self.sole_key = Some(Operand::new(&part.key, *attribute));
         }
@@ -213,6 +213,7 @@ impl Demand {
         let has_options = !is_enforced
             || is_metered
             || defers_limit(rule)
+            || rule.calendar.is_some()
             || rule.ban_seconds.is_some()
             || rule.notify.is_some()
             || rule.has_price()

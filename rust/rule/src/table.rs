@@ -296,7 +296,10 @@ impl RuleTable {
                 });
             return Some(key);
         }
-        Some(hasher.key_sharing(identity, entries, generation, shared))
+        let key = hasher.key_sharing(identity, entries, generation, shared);
+        // A calendar needs a part of the key for the period.
+        let has_calendar = self.rule(rule)?.calendar.is_some();
+        Some(if has_calendar { key.customer() } else { key })
     }
 
     /// Whether a request that matches `rule` is exempt from `other`. Does not allocate.

@@ -22,6 +22,7 @@
 //! uses one of the 4 ways of the rules without `ban`.
 // defines: ban-7
 
+mod adjustments;
 mod bans;
 pub(crate) mod clients;
 mod export;
@@ -33,6 +34,7 @@ use std::ops::Range;
 
 use gabion_rule::Key;
 use gabion_rule::denied::{Dated, Denials, RECENT_MS, SEALED_BYTES_MAX, Scope};
+use gabion_rule::manual::Topic;
 
 pub use bans::Struck;
 
@@ -60,6 +62,8 @@ const AT_DROPPED: usize = 2;
 const AT_MANUAL: usize = 3;
 /// Not 0 once the cache of limits has an entry.
 const AT_ANY_LIMIT: usize = 4;
+/// Rises with each change of an adjustment's register.
+const AT_ADJUSTMENT_CHANGES: usize = 5;
 /// Rises with each change of a manual ban or exemption.
 const AT_MANUAL_CHANGES: usize = 6;
 /// Which networks are banned or exempt; 0 while there are none.
@@ -134,6 +138,15 @@ pub struct Entry {
 /// A hash of a key with bit 0 clear for [`PENDING`], and bit 63 set so that it is never 0.
 fn tag_of((scope, key): Subject) -> u64 {
     (key.slot_id() ^ scope.0.rotate_left(8)) & !PENDING | 1 << 63
+}
+
+/// When the term in a row's `BAN` ends; 0 if it has none.
+fn until_ms(term: Dated, scope: impl FnOnce() -> Scope) -> u64 {
+    if term.value() > 0 && adjustments::is_of_adjustments(scope()) {
+        Topic::Adjustment.until_ms(term)
+    } else {
+        term.until_ms()
+    }
 }
 
 /// The first row of each set of a key.
@@ -236,6 +249,13 @@ impl DeniedKeys {
         None
     }
 
+    /// As `claim`. It tries the 12 ways of rules with `ban` first, which leaves the other 4 to
+    /// manual bans and exemptions.
+    fn claim_anywhere(&self, subject: Subject, now_ms: u64) -> Option<Row> {
+        self.claim(subject, true, now_ms)
+            .or_else(|| self.claim(subject, false, now_ms))
+    }
+
     /// A row with the tag that it has now.
     fn row_at(&self, number: usize) -> Row {
         let tag = self.0.load(AT_TAGS + number);
@@ -256,7 +276,8 @@ impl DeniedKeys {
             }
             let ban = self.dated(row, BAN);
             // `None` means that the row has just gone to another key.
-            if ban.is_none_or(|ban| ban.credible(now_ms).until_ms() > now_ms) {
+            let scope = || Scope(self.load(row, SCOPE));
+            if ban.is_none_or(|ban| until_ms(ban.credible(now_ms), scope) > now_ms) {
                 continue;
             }
             let last_ms = self.0.load(row.word(LAST_MS));
@@ -422,14 +443,19 @@ impl DeniedKeys {
     /// exemptions have rows too, but are left out.
     pub fn entries(&self, now_ms: u64) -> impl Iterator<Item = Entry> + '_ {
         let all = self.rows().filter_map(|row| self.read(row));
-        all.filter(move |entry| entry.is_listed(now_ms) && manual::manual_of(entry).is_none())
+        all.filter(move |entry| {
+            let is_manual = adjustments::is_of_adjustments(entry.own.scope)
+                || manual::manual_of(entry).is_some();
+            entry.is_listed(now_ms) && !is_manual
+        })
     }
 }
 
 impl Entry {
     /// The time until its ban ends; `None` if it has none.
     pub fn banned_for_ms(&self, now_ms: u64) -> Option<u64> {
-        let left_ms = self.ban.credible(now_ms).until_ms().saturating_sub(now_ms);
+        let until_ms = until_ms(self.ban.credible(now_ms), || self.own.scope);
+        let left_ms = until_ms.saturating_sub(now_ms);
         (left_ms > 0).then_some(left_ms)
     }
 

@@ -4,6 +4,8 @@
 //! The header has one word for each rule and kind of loss: `rule16 | kind2 | before1 | epoch45`.
 //! `epoch` is the latest with such a loss, and `before` is set if the epoch before had one too.
 
+use std::ops::RangeInclusive;
+
 use gabion_admit::period::{self, Periods};
 use gabion_rule::{ClusterTime, RuleIdx};
 
@@ -132,7 +134,16 @@ impl<M: Mem> Table<M> {
             Some(periods) => periods.span(last).start,
             None => at.saturating_sub(period::length_ns(plan)),
         };
-        let epochs = plan.epoch_of(since)..=last;
+        self.losses_in(rule, since..=at)
+    }
+
+    /// Why a rule may lack counts of the epochs that overlap this time.
+    pub fn losses_in(&self, rule: RuleIdx, time: RangeInclusive<ClusterTime>) -> Vec<Loss> {
+        let Some(Sub { plan, .. }) = self.sub(rule) else {
+            return Vec::new();
+        };
+        let since = *time.start();
+        let epochs = plan.epoch_of(since)..=plan.epoch_of(*time.end());
         let mut found = Vec::new();
         self.each_loss(&mut |loss_rule, loss, epoch| {
             if loss_rule == rule && epochs.contains(&epoch) && !found.contains(&loss) {

@@ -76,6 +76,13 @@ impl<M: Mem> Table<M> {
         plan.sum(&charged, into_ns) - plan.sum(&net, into_ns)
     }
 
+    /// Lets a key's count pass its rule's limit many times over, as after a grant.
+    pub fn make_room(&self, rule: RuleIdx, key: Key, now: ClusterTime) {
+        if let Some((sub, plan)) = self.window(rule) {
+            self.spill(sub, plan, key, now);
+        }
+    }
+
     /// The time until `hits` fit under `limit` in a window, allowing for refunds.
     pub fn net_wait_ns(
         &self,

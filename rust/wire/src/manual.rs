@@ -6,6 +6,7 @@
 //! varints for the term and for how long the entry is kept, and a text with its length. That text
 //! is the encrypted key or reason, or a network in the clear.
 
+use gabion_rule::adjustment::REGISTER_KIND;
 use gabion_rule::denied::{Dated, SEALED_BYTES_MAX, Scope};
 use gabion_rule::manual::{Kind, Manual, Topic};
 
@@ -15,13 +16,15 @@ use crate::varint::{Cursor, Sink};
 use crate::writer::FrameWriter;
 
 /// The tag of an entry is its position here, from 1.
-const TAGS: [(Topic, Kind); 6] = [
+const TAGS: [(Topic, Kind); 8] = [
     (Topic::Key, Kind::Ban),
     (Topic::Key, Kind::Exemption),
     (Topic::Client, Kind::Ban),
     (Topic::Client, Kind::Exemption),
     (Topic::Reason, Kind::Ban),
     (Topic::Reason, Kind::Exemption),
+    (Topic::Adjustment, REGISTER_KIND),
+    (Topic::AdjustmentReason, REGISTER_KIND),
 ];
 
 /// Encoded entries, sorted into the two sections.
@@ -29,7 +32,7 @@ const TAGS: [(Topic, Kind); 6] = [
 pub struct ManualBytes {
     /// The entries about keys.
     pub keys: Vec<u8>,
-    /// The entries about networks and reasons.
+    /// The entries about networks, adjustments and reasons.
     pub later: Vec<u8>,
 }
 
@@ -38,7 +41,7 @@ impl ManualBytes {
     pub fn push(&mut self, entry: &ManualEntry) {
         match entry.manual.topic {
             Topic::Key => entry.encode(&mut self.keys),
-            Topic::Client | Topic::Reason => entry.encode(&mut self.later),
+            _ => entry.encode(&mut self.later),
         }
     }
 
@@ -145,7 +148,7 @@ mod tests {
     #[test]
     fn keys_have_a_section_of_their_own() {
         let network = "2001:db8::/48".parse().unwrap();
-        let client = Manual::of_client(Kind::Exemption, network, Dated(9));
+        let client = Manual::of_client(Kind::Ban, network, Dated(9));
         let all = Topic::ALL.map(|topic| ManualEntry {
             manual: Manual {
                 topic,
@@ -160,7 +163,7 @@ mod tests {
         let mut forged = all[1].clone();
         forged.manual.key = Key::new(1, 2);
         bytes.push(&forged);
-        assert_eq!(bytes.keys[0], 2);
+        assert_eq!(bytes.keys[0], 1);
         assert_eq!(ManualEntry::decode_all(&bytes.keys).unwrap(), all[..1]);
         assert_eq!(ManualEntry::decode_all(&bytes.later).unwrap(), all[1..]);
         bytes.later[0] = 200;

@@ -1,11 +1,12 @@
 """What the clients return and raise."""
 
 from dataclasses import dataclass, field
+from http import HTTPStatus
 from typing import Any, Self
 
 Json = dict[str, Any]
 
-PLAIN_DENIALS = {429: "Too Many Requests", 503: "Service Unavailable"}
+PHRASES = {status.value: status.phrase for status in HTTPStatus}
 
 
 class GabionError(Exception):
@@ -41,7 +42,7 @@ class Decision:
     retry_after: float = 0
     """Seconds until a denied request can pass."""
     status: int = 200
-    """The status for a denial: 429, or 503 if `on_error` has denied the request."""
+    """The status for a denial: the rule's `status` or 429, or 503 if `on_error` has denied."""
     body: str | None = None
     """The rule's own body for a denial."""
     content_type: str | None = None
@@ -88,5 +89,5 @@ class Decision:
 
     def _denial(self) -> tuple[str, bytes]:
         """The content type and the body of a denial: the rule's, or else plain text."""
-        body = self.body or f"{PLAIN_DENIALS.get(self.status, 'Denied')}\n"
+        body = self.body or f"{PHRASES.get(self.status, 'Denied')}\n"
         return self.content_type or "text/plain", body.encode()

@@ -21,7 +21,7 @@ from starlette.routing import Mount, Route
 from . import _limiter
 from ._caller import Caller
 from ._client import AsyncClient
-from ._decision import Decision
+from ._decision import PHRASES, Decision
 from ._limit import Cost, Key, Limit, OnDenied
 from ._limiter import EXEMPT, WRAPPER, LimiterOptions, LimitOptions
 from ._values import Descriptor
@@ -144,7 +144,7 @@ async def enforce(limit: Limit, connection: HTTPConnection) -> Decision:
         response = Response(decision.body, decision.status, media_type=decision.content_type)
     if response is not None:
         raise OwnDenial(response)
-    raise HTTPException(decision.status, headers=decision.headers)
+    raise HTTPException(decision.status, PHRASES.get(decision.status, "Denied"), decision.headers)
 
 
 def dependency_of(limit: Limit) -> Any:

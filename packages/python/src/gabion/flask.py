@@ -137,8 +137,10 @@ def enforce(limit: Limit, request: FlaskRequest) -> Any:
     if decision.allowed:
         return None
     response = run(limit.own_response(request, decision))
-    if response is None and decision.body is not None:
-        return flask.Response(decision.body, decision.status, content_type=decision.content_type)
+    # Werkzeug has no exception for some statuses, such as 402.
+    if response is None and (decision.body or decision.status not in default_exceptions):
+        content_type, body = decision._denial()
+        return flask.Response(body, decision.status, content_type=content_type)
     return handled(default_exceptions[decision.status]()) if response is None else response
 
 

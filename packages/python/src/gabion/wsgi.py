@@ -1,13 +1,13 @@
 """WSGI middleware, for any WSGI application."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from http import HTTPStatus
 from typing import Any
 from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
 
 from ._blocking import run
 from ._caller import Question
 from ._client import Client
+from ._decision import PHRASES
 from ._limit import Cost, Key, Limit, OnDenied
 from ._request import OWN_CALL_BODY, OWN_CALL_STATUS, LazyHeaders, Request
 from ._visit import VISIT, Visit
@@ -59,7 +59,7 @@ def answer(
     environ: WSGIEnvironment, start: StartResponse, status: int, content_type: str, body: bytes
 ) -> list[bytes]:
     headers = [("content-type", content_type), ("content-length", str(len(body)))]
-    start(f"{status} {HTTPStatus(status).phrase}", headers)
+    start(f"{status} {PHRASES.get(status, 'Denied')}", headers)
     return [] if environ["REQUEST_METHOD"] == "HEAD" else [body]
 
 

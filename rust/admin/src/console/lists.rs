@@ -60,6 +60,8 @@ pub(super) struct Row {
     is_charged_late: bool,
     /// Whether the rule goes on counting an exempt key, and can deny it for those hits afterwards.
     counts_while_exempt: bool,
+    /// Whether the key can be given grants and corrections.
+    has_periods: bool,
 }
 
 impl Row {
@@ -94,6 +96,7 @@ impl Row {
             why_no_ban: why_ban_is_idle(admin, limit, &Vec::new()),
             is_charged_late: limit.rule.is_some_and(|rule| rule.charge.is_some()),
             counts_while_exempt: limit.rule.is_some_and(counts_while_exempt),
+            has_periods: limit.rule.is_some() && limit.has_periods(),
         }
     }
 
@@ -204,7 +207,7 @@ pub(super) fn of(
         for manual in listed.manual(limit.scope()) {
             let name = RuleKey {
                 counters,
-                key: manual.key,
+                key: limit.running_key(admin, manual.key, &[]),
             };
             let until_ms = manual.term.until_ms();
             banned.insert(name, BanRank::ByHand { until_ms });

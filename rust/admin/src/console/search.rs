@@ -109,7 +109,7 @@ impl<'a> Search<'a> {
         let mut row = Row::of(self.admin, limit, &known, &self.listed, self.reader);
         let usage = self
             .meters
-            .row(limit, *key, &borrowed(&found.counter.entries));
+            .present_row(limit, *key, &borrowed(&found.counter.entries));
         // No sample or denial has recorded a limit for this key, so its row has the rule's default.
         // The entries that were typed can still select a plan, and `usage` has that plan's limit.
         let has_default = limit

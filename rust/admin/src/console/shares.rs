@@ -62,7 +62,7 @@ impl Histogram {
         self.scanned = table.each_key(at, ROWS_PER_PAGE, |key| {
             let is_refund = has_refunds
                 && (key == Key::REFUND_MARK || table.read(at, key.refunded(), now).used > 0);
-            if is_refund {
+            if is_refund || !is_running(rule, key, now) {
                 return;
             }
             if own_limits::is_scaled(rule) {
@@ -114,6 +114,14 @@ impl Histogram {
             self.add(in_use.own + in_use.remote, rule.full_limit());
         }
     }
+}
+
+/// Whether a row is of a running period. A calendar also keeps the rows of earlier periods.
+fn is_running(rule: &Rule, key: Key, now: ClusterTime) -> bool {
+    rule.calendar.as_ref().is_none_or(|calendar| {
+        let anchor = calendar.anchor.starting_on(key.day());
+        anchor.period_of(key.day()).end > anchor.today(now)
+    })
 }
 
 fn kind_of(rule: &Rule) -> &'static str {

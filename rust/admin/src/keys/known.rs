@@ -17,6 +17,7 @@ use gabion_observe::sampling::text::is_unprintable;
 use gabion_observe::seal::{decrypt, unseal};
 use gabion_rule::denied::Scope;
 use gabion_rule::manual::{Kind, Manual, Topic};
+use gabion_rule::own_limits::rows::is_kin;
 use gabion_rule::{Key, KeyHasher, Mode};
 use gabion_table::denied::{DeniedKeys, Entry};
 use gabion_wire::BusyKey;
@@ -218,7 +219,8 @@ impl Listed {
             all.retain(|entry| keys.contains(&entry.own.key));
         }
         for all in self.manual.values_mut() {
-            all.retain(|manual| keys.contains(&manual.key));
+            // Under a calendar, a manual entry has only the first half of its counter's key.
+            all.retain(|manual| keys.iter().any(|key| is_kin(*key, manual.key)));
         }
         for all in self.surveyed.values_mut() {
             all.retain(|busy| keys.contains(&busy.key));
@@ -275,9 +277,9 @@ impl Listed {
             }
         }
         for manual in self.manual(limit.scope()) {
-            let known = all
-                .entry(manual.key)
-                .or_insert_with(|| Known::unsealed(hasher, manual.key, &manual.sealed, 0));
+            let mut unlisted = Known::unsealed(hasher, manual.key, &manual.sealed, 0);
+            unlisted.key = limit.running_key(admin, manual.key, &[]);
+            let known = all.entry(unlisted.key).or_insert(unlisted);
             known.add_manual(manual, limit.is_dry_run(), self.now_ms);
             if self.reader == Reader::Trusted {
                 let source = limit.denied_keys().zip(hasher);

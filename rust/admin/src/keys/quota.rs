@@ -80,6 +80,17 @@ impl Quota {
     }
 }
 
+/// The limit that a key's latest request has met, if this member knows that.
+pub(crate) fn latest_limit(admin: &dyn Admin, limit: &Limit<'_>, key: Key) -> Option<OwnLimit> {
+    let rule = limit.rule?;
+    let kept = if own_limits::is_scaled(rule) {
+        latest_scale(admin, limit, key)
+    } else {
+        limit.denied_keys()?.limit_of(key)
+    };
+    Some(own_limits::recall(rule, Some(kept?)))
+}
+
 /// A limit that is a plain number of hits.
 fn plain(hits: u32) -> OwnLimit {
     OwnLimit::Window {
@@ -135,7 +146,8 @@ fn limit_by_text(admin: &dyn Admin, limit: &Limit<'_>, known: &Known) -> Option<
     let (hasher, _) = admin.locate(limit.index)?;
     let index = RuleIdx::try_from(limit.index).ok()?;
     // A text that was cut short or is missing hashes to another key, and cannot be trusted.
-    if rules.key(&hasher, index, &entries, limit.state.generation) != Some(known.key) {
+    let key = rules.key(&hasher, index, &entries, limit.state.generation);
+    if key != Some(limit.customer(known.key)) {
         return None;
     }
     // Every attribute that sets the limit must be in the key, or be derived from a part of it.

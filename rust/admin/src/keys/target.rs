@@ -379,15 +379,19 @@ impl<'a> Target<'a> {
             }
             // The key is listed. A reading that hashes to it also supplies the other hash.
             (Some(known), _) => {
-                let keys = candidates.into_iter().find(|keys| keys.key == known.key);
-                (known.text, keys.unwrap_or(Keys::of_id(known.key)))
+                // Under a calendar, the listed key can be that of a period which has just ended.
+                let customer = limit.customer(known.key);
+                let mut candidates = candidates.into_iter();
+                let keys = candidates.find(|keys| limit.customer(keys.key) == customer);
+                let by_id = || Keys::of_id(limit.running_key(admin, known.key, &[]));
+                (known.text, keys.unwrap_or_else(by_id))
             }
             // An id alone does not say which rule it belongs to, unless that rule has counted it.
             (None, Some((text, key))) => {
                 if !is_only && table.read(at, key, admin.now()).used == 0 {
                     return None;
                 }
-                (text, Keys::of_id(key))
+                (text, Keys::of_id(limit.running_key(admin, key, &[])))
             }
             (None, None) => (text_of(admin, &limit, &entries), counted.or(decoded)?),
         };
@@ -409,7 +413,10 @@ impl<'a> Target<'a> {
         let table = limit.state.table?;
         let (hasher, in_driver) = admin.locate(limit.index)?;
         let entries = as_requested(admin.rules(), &limit, &self.entries)?;
-        let keys = self.keys(admin, &limit, &hasher, &entries)?;
+        let mut keys = self.keys(admin, &limit, &hasher, &entries)?;
+        if limit.has_calendar() {
+            keys = Keys::of_id(limit.running_key(admin, keys.key, &borrowed(&self.entries)));
+        }
         Some(Counter {
             text: text_of(admin, &limit, &entries),
             limit,
@@ -476,10 +483,14 @@ impl<'a> Target<'a> {
         }
         let rules = admin.rules();
         let index = RuleIdx::try_from(limit.index).ok()?;
+        let given = borrowed(entries);
         let entries = counted_by(rules, index, entries)?;
         let entries = borrowed(&entries);
         let generation = limit.state.generation;
         let key = rules.key(hasher, index, &entries, generation)?;
+        if limit.has_calendar() {
+            return Some(Keys::of_id(limit.running_key(admin, key, &given)));
+        }
         let former = rules.former_key(hasher, index, &entries, generation);
         let (Some(former), Some((table, at))) = (former, limit.state.table) else {
             return Some(Keys::of_id(key));
@@ -545,7 +556,7 @@ pub(crate) fn reference(admin: &dyn Admin, limit: &Limit<'_>, known: &Known) -> 
     let entries = decoded(admin, limit, &entries);
     let hasher = admin.locate(limit.index).map(|(hasher, _)| hasher);
     match hasher.and_then(|hasher| target.keys(admin, limit, &hasher, &entries)) {
-        Some(keys) if keys.key == known.key => known.text.clone(),
+        Some(keys) if limit.customer(keys.key) == limit.customer(known.key) => known.text.clone(),
         _ => known.text_with_id(),
     }
 }
@@ -649,9 +660,10 @@ pub(crate) fn denials<'l>(limit: &'l Limit<'_>, key: Key) -> impl Iterator<Item 
 
 /// Whether a key has an active ban or exemption of this kind.
 pub(crate) fn has_manual(limit: &Limit<'_>, kind: Kind, key: Key, now_ms: u64) -> bool {
-    limit
-        .denied_keys()
-        .is_some_and(|keys| keys.manual_term(kind, key, now_ms).is_some())
+    limit.denied_keys().is_some_and(|keys| {
+        keys.manual_term(kind, limit.customer(key), now_ms)
+            .is_some()
+    })
 }
 
 /// Whether a key is banned, by hand or by its rule.

@@ -25,6 +25,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use gabion_driver::Gap;
 use gabion_observe::history::{DAY_S, Kind, PAUSE_S, Row};
 use gabion_observe::key_id::{id, id_in, id_text, unambiguous};
+use gabion_observe::masking::masked_message;
+use gabion_rule::adjustment::{self, Adjustment};
+use gabion_rule::manual::Manual;
 use gabion_rule::network::Network;
 use gabion_rule::{Key, KeyHasher, RuleIdx, manual};
 use serde::{Deserialize, Serialize};
@@ -42,6 +45,7 @@ use crate::reader::Reader;
 use crate::service::query::Query;
 use crate::service::{Admin, Request, Response};
 use crate::survey::Survey;
+use crate::usage::ledger;
 
 /// How many spells and events are listed unless `top` is given.
 const SHOWN: usize = 100;
@@ -362,10 +366,48 @@ fn active_bans(admin: &dyn Admin, now_s: u64) -> Vec<Fields> {
     events
 }
 
+/// The grants and corrections of the last day that `events` lack, because the member that was given
+/// them has restarted. They name their key by its id.
+fn kept_adjustments(admin: &dyn Admin, search: &Search, events: &[Fields]) -> Vec<Fields> {
+    let keys = Limit::all(admin).find_map(|limit| limit.denied_keys());
+    let now = admin.now();
+    let mut registers = keys.map_or_default(|keys| keys.adjustments(now.as_millis()));
+    registers.retain(|register| register.term.at_ms() / 1_000 + DAY_S >= now.as_secs());
+    let known = BTreeSet::from_iter(
+        events
+            .iter()
+            .filter_map(|event| text(event, "adjustment_id")),
+    );
+    let as_event = |register: &Manual| {
+        let limit = Limit::all(admin).find(|limit| limit.scope() == register.scope)?;
+        let listed = ledger::listed(admin, &limit, register)?;
+        let (adjustment, _) = Adjustment::of_register(register)?;
+        let sought = search.texts.get(&id(adjustment.key));
+        let is_sought = search
+            .sought
+            .has_rule(Some(limit.domain), Some(&limit.name))
+            && (sought.is_some() || search.sought.hash.is_none());
+        if !is_sought || known.contains(&*listed.id) {
+            return None;
+        }
+        let (kind, message) = match adjustment.kind {
+            adjustment::Kind::Grant => ("granted", "a key's limit was raised"),
+            adjustment::Kind::Correction => ("corrected", "a key's usage was corrected"),
+        };
+        let event = json!({
+            "type": kind, "message": message, "domain": limit.domain, "rule": limit.name,
+            "key": id_text(adjustment.key), "hits": listed.hits, "adjustment_id": listed.id,
+            "reason": masked_message(&listed.reason), "unix_s": listed.unix_s,
+        });
+        event.as_object().cloned()
+    };
+    Vec::from_iter(registers.iter().filter_map(as_event))
+}
+
 /// An event as this reader sees it. Keys, addresses and reasons need the token.
 fn shown_event(mut event: Fields, reader: Reader) -> Value {
     if reader == Reader::Anonymous {
-        event.retain(|name, _| !matches!(&**name, "key" | "client" | "reason"));
+        event.retain(|name, _| !matches!(&**name, "key" | "client" | "reason" | "adjustment_id"));
     }
     event.into()
 }
@@ -500,6 +542,8 @@ pub(crate) fn page(
             }
         }
     }
+    let kept = kept_adjustments(admin, &search, &events);
+    events.extend(kept);
     events.sort_by_cached_key(|event| {
         Reverse((time_s(event), text(event, "time").map(String::from)))
     });

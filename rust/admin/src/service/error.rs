@@ -27,6 +27,10 @@ pub enum ErrorCode {
     MethodNotAllowed,
     /// Too many keys are banned or exempted by hand.
     TooManyKeys,
+    /// The cluster keeps no more grants and corrections.
+    TooManyAdjustments,
+    /// The id belongs to another grant or correction.
+    IdInUse,
     /// The command's network may be a mistake, so the command needs `confirm=true`.
     NeedsConfirmation,
     /// The ban would stop no request.
@@ -53,6 +57,8 @@ impl ErrorCode {
             Self::NotSampled => "not_sampled",
             Self::MethodNotAllowed => "method_not_allowed",
             Self::TooManyKeys => "too_many_keys",
+            Self::TooManyAdjustments => "too_many_adjustments",
+            Self::IdInUse => "id_in_use",
             Self::NeedsConfirmation => "needs_confirmation",
             Self::NoEffect => "no_effect",
             Self::Refused => "refused",

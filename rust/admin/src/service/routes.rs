@@ -34,6 +34,8 @@ pub enum Route {
     Reset,
     Ban,
     Exempt,
+    Grant,
+    Correct,
     Reload,
 }
 
@@ -116,6 +118,12 @@ pub const ROUTES: &[RouteSpec] = &[
     post(Route::Exempt, "/exempt").help(
         "POST /exempt?limiter=NAME&entry=KEY=VALUE&for=1h    exempts a key; for=0 lifts that\n\
          POST /exempt?client=NETWORK&for=1h    exempts an address or a network; &reason=TEXT\n"),
+    post(Route::Grant, "/grant").help(
+        "POST /grant?rule=NAME&entry=KEY=VALUE&hits=N&id=ID&reason=TEXT    raises a key's limit \
+         until its period ends\n"),
+    post(Route::Correct, "/correct").help(
+        "POST /correct?rule=NAME&entry=KEY=VALUE&hits=-N&id=ID&reason=TEXT    corrects a key's \
+         usage; &period=previous\n"),
     post(Route::Reload, "/reload").of_runtime().help(
         "POST /reload    reloads the configuration and reports the result\n"),
 ];

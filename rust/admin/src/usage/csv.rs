@@ -21,6 +21,8 @@ const COLUMNS: [&str; 10] = [
 /// The further columns for the previous period. The reset time tells which period a current row is
 /// of, but a period that has ended has no reset time.
 const PREVIOUS_COLUMNS: &str = ",counter,period_start,period_end";
+/// The last columns: the sums of the grants and of the corrections, and the ids of both.
+const ADJUSTMENT_COLUMNS: &str = ",granted,corrected,adjustment_ids";
 const MONTHS: [&str; 12] = [
     "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
 ];
@@ -28,7 +30,7 @@ const MONTHS: [&str; 12] = [
 /// The first line.
 pub fn header(is_previous: bool) -> String {
     let more = if is_previous { PREVIOUS_COLUMNS } else { "" };
-    COLUMNS.join(",") + more + "\r\n"
+    COLUMNS.join(",") + more + ADJUSTMENT_COLUMNS + "\r\n"
 }
 
 /// The lines of one page.
@@ -59,6 +61,21 @@ fn line(row: &KeyUsage, is_previous: bool) -> String {
         cells.push(time(row.period_start.as_deref()));
         cells.push(time(row.period_end.as_deref()));
     }
+    for kind in ["grant", "correction"] {
+        let of_kind = row.adjustments.iter().filter(|listed| listed.kind == kind);
+        cells.push(
+            of_kind
+                .map(|listed| listed.hits)
+                .fold(0, i64::saturating_add)
+                .to_string(),
+        );
+    }
+    let ids = Vec::from_iter(row.adjustments.iter().map(|listed| &*listed.id));
+    cells.push(if ids.is_empty() {
+        String::new()
+    } else {
+        cell(&ids.join(" "))
+    });
     cells.join(",") + "\r\n"
 }
 

@@ -94,15 +94,15 @@ impl<'a> Meters<'a> {
         })
     }
 
-    /// The row of a counter; `None` if it would repeat a shared counter. `is_earlier` marks a
+    /// The rows of a counter; `None` if they would repeat a shared counter. `is_earlier` marks a
     /// counter to which the present entry no longer leads.
-    fn row_of(
+    fn rows_of(
         &self,
         listing: &mut Listing<'_>,
         customers: &Customers<'_>,
         counter: &Counter<'_>,
         is_earlier: bool,
-    ) -> Option<KeyUsage> {
+    ) -> Option<Vec<KeyUsage>> {
         let rule = &listing.rule;
         // An invoice must not have a count twice. In the current period each present key has a row,
         // even if it shares its counter.
@@ -112,21 +112,25 @@ impl<'a> Meters<'a> {
             return None;
         }
         let &(from, key) = counter.given.first()?;
-        let mut row = self.row(&rule.limit, counter.key, &[(from, key)]);
-        row.value = Some(String::from_utf8_lossy(value_of(rule, customers, key, counter)).into());
-        if is_earlier {
-            row.state = Some(REMOVED.to_owned());
-        }
-        // The counter is named where the customer's key alone does not identify it.
-        if rule.is_shared || (is_earlier || is_invoice) && !rule.columns.is_empty() {
-            row.counter = self.text_of(&rule.limit, counter);
-        }
-        // This one row stands for all keys of the counter, so it is not named after any of them.
-        if rule.is_shared && is_invoice {
-            row.key = row.counter.clone()?;
+        let given = customers.with_calendar(&rule.limit, (from, key));
+        let mut rows = self.rows(&rule.limit, counter.key, &given, 1);
+        for row in &mut rows {
+            let value = value_of(rule, customers, key, counter);
+            row.value = Some(String::from_utf8_lossy(value).into());
+            if is_earlier {
+                row.state = Some(REMOVED.to_owned());
+            }
+            // The counter is named where the customer's key alone does not identify it.
+            if rule.is_shared || (is_earlier || is_invoice) && !rule.columns.is_empty() {
+                row.counter = self.text_of(&rule.limit, counter);
+            }
+            // This row stands for all keys of the counter, so it is not named after any of them.
+            if rule.is_shared && is_invoice {
+                row.key = row.counter.clone()?;
+            }
         }
         listing.has_rows = true;
-        Some(row)
+        Some(rows)
     }
 
     /// Writes the rows of each customer under each rule, with earlier counters before the present
@@ -142,10 +146,16 @@ impl<'a> Meters<'a> {
             for listing in &mut *listings {
                 let (earlier, present) = self.counters_of(&listing.rule, customers, customer);
                 for counter in earlier {
-                    rows.extend(self.row_of(listing, customers, &counter, true));
+                    rows.extend(
+                        self.rows_of(listing, customers, &counter, true)
+                            .unwrap_or_default(),
+                    );
                 }
                 if let Some(counter) = present {
-                    rows.extend(self.row_of(listing, customers, &counter, false));
+                    rows.extend(
+                        self.rows_of(listing, customers, &counter, false)
+                            .unwrap_or_default(),
+                    );
                 }
             }
         }
@@ -157,16 +167,16 @@ impl<'a> Meters<'a> {
         &self,
         listing: &mut Listing<'_>,
         customers: &Customers<'_>,
-    ) -> Option<KeyUsage> {
+    ) -> Option<Vec<KeyUsage>> {
         let rule = &listing.rule;
         if !rule.is_shared || rule.columns.is_empty() {
             return None;
         }
         let counter = self.stranger_of(rule, customers.from)?;
-        if self.used(&rule.limit, counter.key, None) == 0 {
+        if self.used(&rule.limit, counter.key, &counter.given) == 0 {
             return None;
         }
-        self.row_of(listing, customers, &counter, true)
+        self.rows_of(listing, customers, &counter, true)
     }
 
     /// The rules that the query selects and that have the requested period. Only a fixed or
@@ -200,7 +210,7 @@ impl<'a> Meters<'a> {
     ) {
         gaps.of_lookup(customers.own.name, customers.own.former.withheld_s, since_s);
         for rule in rules {
-            gaps.of_rule(self.admin, &rule.limit);
+            self.add_gaps_of(gaps, &rule.limit);
             for column in &rule.columns {
                 gaps.of_lookup(column.name, column.former.withheld_s, rule.since_s);
             }
@@ -294,7 +304,7 @@ impl<'a> Meters<'a> {
         let count = present + changed.len();
         if self.period == Period::Previous && next >= count {
             for listing in &mut listings {
-                usage.extend(self.fallback_row(listing, &customers));
+                usage.extend(self.fallback_row(listing, &customers).unwrap_or_default());
             }
         }
         if usage.is_empty() && offset == 0 && (1..=PAGE_KEYS).contains(&present) {

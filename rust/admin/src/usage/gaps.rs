@@ -10,6 +10,7 @@
 //! period, which is what gets invoiced: the running usage is exact from that moment on, and
 //! `counted_since` says so.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use gabion_driver::{GossipStatus, Lag};
@@ -82,6 +83,8 @@ pub(super) struct Gaps {
     end: Option<ClusterTime>,
     /// The latest start of counting that is later than that of its period.
     counted_since: Option<ClusterTime>,
+    /// The time that the page's rows cover under each rule with a calendar, by the rule's index.
+    spans: BTreeMap<usize, Range<ClusterTime>>,
     /// The gaps so far, without repeats.
     found: Vec<UsageGap>,
 }
@@ -95,8 +98,19 @@ impl Gaps {
             now,
             end: None,
             counted_since: None,
+            spans: BTreeMap::new(),
             found: Vec::new(),
         }
+    }
+
+    /// Sets the time that the page's rows cover under a rule whose keys have periods of their own.
+    pub(super) fn narrow(&mut self, limit: &Limit<'_>, span: Range<ClusterTime>) {
+        self.spans.insert(limit.index, span);
+    }
+
+    fn span(&self, limit: &Limit<'_>) -> Option<Range<ClusterTime>> {
+        let of_rows = self.spans.get(&limit.index).cloned();
+        of_rows.or_else(|| self.period.span(limit, self.now))
     }
 
     fn add(&mut self, reason: GapReason, member: Option<&str>, message: String) {
@@ -147,13 +161,17 @@ impl Gaps {
         let Some((table, at)) = limit.state.table else {
             return;
         };
-        let mut losses = table.losses_at(at, self.now);
+        let of_rows = self.spans.get(&limit.index);
+        let of_calendar = of_rows.map(|span| table.losses_in(at, span.start..=self.now));
+        let mut losses = of_calendar
+            .clone()
+            .unwrap_or_else(|| table.losses_at(at, self.now));
         if self.period == Period::Previous {
-            let Some(span) = self.period.span(limit, self.now) else {
+            let Some(span) = self.span(limit) else {
                 return;
             };
             self.end = self.end.max(Some(span.end));
-            losses = table.losses_at(at, span.start);
+            losses = of_calendar.unwrap_or_else(|| table.losses_at(at, span.start));
             // With gossip, a rule's reset generation is at least the Unix second of its last reset.
             // So a greater value means a reset since the period began. spec: ord-3
             if u64::from(limit.state.generation) > span.start.as_secs() {
@@ -207,7 +225,7 @@ impl Gaps {
 
     /// The part of `time` whose hits belong to the page's usage of a rule, if there is any.
     fn overlap(&self, limit: &Limit<'_>, time: Range<ClusterTime>) -> Option<Range<ClusterTime>> {
-        let span = self.period.span(limit, self.now);
+        let span = self.span(limit);
         let span = span.unwrap_or_else(|| self.period.since(limit, self.now)..self.now);
         let overlap = time.start.max(span.start)..time.end.min(span.end);
         (!overlap.is_empty()).then_some(overlap)
@@ -256,7 +274,7 @@ impl Gaps {
         if is_lost {
             self.of_lost_start(limit, since);
         }
-        let Some(span) = self.period.span(limit, self.now) else {
+        let Some(span) = self.span(limit) else {
             // This rule has no periods, so no later export will report an interruption or a reset.
             // Its usage counts from the later of the two; a generation is the second of its reset.
             // spec: ord-3
@@ -381,7 +399,7 @@ impl Gaps {
     /// Adds a gap for a rule without any usage, if this member began to count only after the
     /// period.
     pub(super) fn of_unused_rule(&mut self, limit: &Limit<'_>) {
-        let span = self.period.span(limit, self.now);
+        let span = self.span(limit);
         let (Some(span), Some((table, _))) = (span, limit.state.table) else {
             return;
         };

@@ -6,18 +6,20 @@
 
 use std::ops::Range;
 
-use gabion_admit::period::{self, Periods};
-use gabion_rule::ClusterTime;
+use gabion_admit::period::{self, DAY_NS};
+use gabion_pipeline::Entry;
+use gabion_rule::{ClusterTime, Key};
 use jiff::Timestamp;
 
-use crate::instance::Limit;
+use crate::instance::{Instance, Limit};
+use crate::keys::periods::KeyPeriod;
 use crate::service::Response;
 use crate::service::query::Query;
 
 pub(super) const SECOND_NS: u64 = 1_000_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Period {
+pub(crate) enum Period {
     /// What counts against the limit now. Every rule has this.
     Current,
     /// The last period that has ended.
@@ -25,7 +27,7 @@ pub(super) enum Period {
 }
 
 impl Period {
-    pub(super) fn parse(query: &Query) -> Result<Period, Response> {
+    pub(crate) fn parse(query: &Query) -> Result<Period, Response> {
         match query.one("period")? {
             None | Some("current") => Ok(Period::Current),
             Some("previous") => Ok(Period::Previous),
@@ -33,10 +35,31 @@ impl Period {
         }
     }
 
-    /// When it starts and ends under a rule; `None` unless that is a fixed window.
+    /// A key's periods: at most one, unless a change of its date has ended several.
+    pub(crate) fn of_key(
+        self,
+        instance: &dyn Instance,
+        limit: &Limit<'_>,
+        key: Key,
+        given: &[Entry<'_>],
+        now: ClusterTime,
+    ) -> Vec<KeyPeriod> {
+        match self {
+            Period::Current => Vec::from_iter(limit.running(instance, key, given, now)),
+            Period::Previous => limit.finished(instance, key, given, now),
+        }
+    }
+
+    /// When it starts and ends under a rule; `None` if the rule has no periods. Under a calendar,
+    /// this is a span of whole days around the periods of all customers.
     pub(super) fn span(self, limit: &Limit<'_>, now: ClusterTime) -> Option<Range<ClusterTime>> {
-        let (table, at) = limit.state.table?;
-        let periods = Periods::of(table.plan(at)?)?;
+        if let Some(calendar) = limit.rule.and_then(|rule| rule.calendar.as_ref()) {
+            let periods = if self == Period::Current { 1 } else { 2 };
+            let days = periods * u64::from(calendar.anchor.unit.days_max()) + 1;
+            let today = now.saturating_sub(now.as_nanos() % DAY_NS);
+            return Some(today.saturating_sub(days * DAY_NS)..today + DAY_NS);
+        }
+        let periods = limit.periods()?;
         let number = match self {
             Period::Current => periods.at(now),
             Period::Previous => periods.at(now).checked_sub(1)?,
@@ -75,7 +98,7 @@ pub(super) fn start_of_second(unix_s: u64) -> ClusterTime {
 }
 
 /// A time in the form `2027-01-01T00:00:00Z`.
-pub(super) fn text_of(time: ClusterTime) -> Option<String> {
+pub(crate) fn text_of(time: ClusterTime) -> Option<String> {
     let time = Timestamp::from_nanosecond(time.as_nanos().into()).ok()?;
     Some(time.to_string())
 }

@@ -70,23 +70,33 @@ fn seconds_of(query: &Query) -> Result<u32, Response> {
     }
 }
 
+/// A parameter that is one line of text; `None` if it is missing or empty. `what` names it.
+pub(super) fn line_of<'q>(
+    query: &'q Query,
+    name: &'static str,
+    what: &str,
+    bytes_max: usize,
+) -> Result<Option<&'q str>, Response> {
+    let line = query.one(name)?.filter(|text| !text.is_empty());
+    let text = line.unwrap_or_default();
+    if text.len() > bytes_max {
+        let error = format!("{what} has at most {bytes_max} bytes; shorten it");
+        return Err(Response::error(400, error));
+    }
+    if text.contains(is_unprintable) {
+        let error = format!("{what} is one line of text, without control characters");
+        return Err(Response::error(400, error));
+    }
+    Ok(line)
+}
+
 impl<'q> Decree<'q> {
     pub(crate) fn parse(kind: Kind, query: &'q Query) -> Result<Self, Response> {
         let seconds = seconds_of(query)?;
-        let reason = query.one("reason")?.filter(|text| !text.is_empty());
-        let text = reason.unwrap_or_default();
-        if text.len() > REASON_BYTES_MAX {
-            let error = format!("a reason has at most {REASON_BYTES_MAX} bytes; shorten it");
-            return Err(Response::error(400, error));
-        }
-        if text.contains(is_unprintable) {
-            let error = "a reason is one line of text, without control characters";
-            return Err(Response::error(400, error));
-        }
         Ok(Decree {
             kind,
             seconds,
-            reason,
+            reason: line_of(query, "reason", "a reason", REASON_BYTES_MAX)?,
         })
     }
 

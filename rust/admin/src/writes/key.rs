@@ -39,17 +39,18 @@ impl Counter<'_> {
     /// stored.
     pub(crate) fn give(&self, decree: Decree<'_>, now_ms: u64) -> bool {
         // The key's text is stored encrypted beside its hash, so that lists can show the key.
-        let sealed = seal(&self.hasher, self.key, &self.text);
+        let key = self.limit.customer(self.key);
+        let sealed = seal(&self.hasher, key, &self.text);
         let manual = Manual {
             topic: Topic::Key,
             kind: decree.kind,
-            key: self.key,
+            key,
             scope: self.limit.scope(),
             term: decree.term(now_ms),
             sealed: sealed.map(|sealed| sealed.to_vec()).unwrap_or_default(),
         };
         match self.limit.denied_keys() {
-            Some(keys) => keys.give(&manual, decree.sealed_reason(&self.hasher, self.key)),
+            Some(keys) => keys.give(&manual, decree.sealed_reason(&self.hasher, key)),
             None => false,
         }
     }
@@ -101,12 +102,12 @@ impl Counter<'_> {
     fn replacement(&self, decree: Decree<'_>, listed: &Listed) -> Option<String> {
         let keys = self.limit.denied_keys()?;
         let all = listed.manual(self.limit.scope());
-        all.filter(|earlier| earlier.key == self.key)
+        all.filter(|earlier| earlier.key == self.limit.customer(self.key))
             .find_map(|earlier| decree.replacement(earlier, keys, &self.hasher, listed.now_ms))
     }
 
     /// Why a decision about this counter would affect other clients than those named, or none.
-    fn mistake(&self, admin: &dyn Admin) -> Option<String> {
+    pub(super) fn mistake(&self, admin: &dyn Admin) -> Option<String> {
         let rules = admin.rules();
         let index = self.limit.index.try_into().ok()?;
         let counted = counted_by(rules, index, &self.entries)?;
@@ -117,7 +118,10 @@ impl Counter<'_> {
             let entry = others.remove(at);
             let (name, _) = &entry;
             // An entry that is in the key is not ignored, even if it can be derived from another.
+            // Nor is a date or a zone, which selects the key's period.
+            let mut of_calendar = self.limit.rule?.calendar_attributes();
             if !counted.contains(&entry)
+                && !of_calendar.any(|attribute| attribute == name)
                 && counted_by(rules, index, &others).as_ref() == Some(&counted)
             {
                 return Some(format!(

@@ -3,7 +3,6 @@
 //! Resetting one key clears its rows in the counter table, and then lifts its bans. If the member
 //! has a driver, that clears the rows, so that the peers clear theirs too.
 
-use gabion_admit::period::Periods;
 use gabion_observe::events::{self, Event};
 use gabion_observe::masking::masked_limiter;
 use gabion_rule::manual::Kind;
@@ -89,7 +88,9 @@ fn note_reset(admin: &dyn Admin, target: &Target<'_>) {
         };
         let is_named = [&*rule.limiter, masked_limiter(rule)].contains(&target.limiter);
         let is_reset = is_named && target.domain.is_none_or(|domain| domain == rule.domain);
-        if is_reset && let Some(periods) = table.plan(at).and_then(Periods::of) {
+        if is_reset && let Some(plan) = table.plan(at).filter(|_| limit.has_calendar()) {
+            table.note_loss(at, Loss::Reset, plan.epoch_of(now), now);
+        } else if is_reset && let Some(periods) = limit.periods() {
             let previous = periods.at(now).saturating_sub(1);
             table.note_loss(at, Loss::Reset, previous, now);
             table.note_loss(at, Loss::Reset, previous + 1, now);
@@ -190,6 +191,7 @@ async fn reset_counters(
     // Bans end last, or a request would find the counter full and ban the key again. spec: ban-5
     let now_ms = admin.now().as_millis();
     for counter in lifted {
+        counter.cancel_corrections(admin);
         counter.lift_automatic(counter.limit.may_ban(admin.rules()), now_ms);
         if has_manual(&counter.limit, Kind::Ban, counter.key, now_ms) {
             counter.give(Decree::lifting(Kind::Ban), now_ms);

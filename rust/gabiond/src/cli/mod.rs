@@ -14,6 +14,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::config::{Config, LogFormat, Purpose, Variables, WARNING};
 
+mod adjust;
 mod application;
 pub mod check;
 pub mod client;
@@ -143,6 +144,12 @@ enum Command {
     /// The exemption of an address or a network holds under every rule. The exemption of a key
     /// holds under the rule that you name.
     Exempt(manual::Manual),
+    /// Raise one key's limit until its period ends, on every member.
+    Grant(adjust::Adjust),
+    /// Correct one key's usage in the running or the previous period, on every member.
+    ///
+    /// Negative hits, such as -20, lower the usage.
+    Correct(adjust::Correct),
     /// Show how much of its limit one key, or every key of a lookup, has used.
     ///
     /// With --lookup or --previous, the command waits up to 10 seconds for counts from peers. If
@@ -304,6 +311,8 @@ pub fn main() -> ExitCode {
         Some(Command::Reset(reset)) => reset.run(),
         Some(Command::Ban(ban)) => ban.run(&manual::BAN),
         Some(Command::Exempt(exempt)) => exempt.run(&manual::EXEMPT),
+        Some(Command::Grant(grant)) => grant.grant(),
+        Some(Command::Correct(correct)) => correct.run(),
         Some(Command::Usage(usage)) => match usage.run() {
             Ok(report) => return print_usage(&report),
             Err(error) => Err(error),

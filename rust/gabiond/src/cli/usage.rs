@@ -4,7 +4,7 @@
 //! for a member that is still catching up, and starts again if the lookup or the period changes
 //! between pages.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use gabion_admin::api::routes::Route;
@@ -80,8 +80,8 @@ struct Output {
     /// When counting began, by the page that gives the latest time.
     counted_since: Option<String>,
     /// The start of the period of each domain and rule.
-    periods: BTreeMap<(String, String), Option<String>>,
-    /// Whether a rule's period changed between two of its rows.
+    periods: BTreeMap<(String, String), BTreeSet<Option<String>>>,
+    /// Whether a rule's period changed between two pages.
     has_mixed_periods: bool,
 }
 
@@ -232,10 +232,15 @@ impl Output {
                 self.missing.push(gap.clone());
             }
         }
+        let mut starts = BTreeMap::<_, BTreeSet<_>>::new();
         for row in &page.usage {
-            let known = self.periods.entry((row.domain.clone(), row.rule.clone()));
-            let start = known.or_insert_with(|| row.period_start.clone());
-            self.has_mixed_periods |= *start != row.period_start;
+            let of_rule = starts.entry((row.domain.clone(), row.rule.clone()));
+            of_rule.or_default().insert(row.period_start.clone());
+        }
+        // A page is read at one moment, so several periods on it are the customers' own.
+        for (rule, starts) in starts.into_iter().filter(|(_, starts)| starts.len() == 1) {
+            let known = self.periods.entry(rule).or_insert_with(|| starts.clone());
+            self.has_mixed_periods |= *known != starts;
         }
     }
 }

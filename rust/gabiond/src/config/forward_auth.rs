@@ -47,6 +47,15 @@ pub(crate) struct ForwardAuth {
     pub(crate) descriptors: Vec<Vec<Vec<u8>>>,
 }
 
+impl ForwardAuth {
+    /// The rule's own status, unless the proxy would take that for a failure of gabiond.
+    pub(crate) fn status_of_denial(&self, of_rule: Option<u16>) -> StatusCode {
+        let usable = of_rule.filter(|status| !NO_VERDICT.contains(status));
+        let status = usable.and_then(|status| StatusCode::from_u16(status).ok());
+        status.unwrap_or(self.reject_status)
+    }
+}
+
 /// The section `forward_auth`, as it is written.
 #[derive(Default, Deserialize)]
 #[serde(default)]

@@ -17,6 +17,7 @@ use axum::body::Body;
 use axum::http::{HeaderValue, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
+use crate::answer::Answer;
 use crate::config::ForwardAuth;
 use crate::http_port::{self, Refusals};
 use crate::member::Member;
@@ -112,8 +113,10 @@ impl Endpoint {
     }
 }
 
-/// 200 or the configured rejection, with the headers and the body of the protobuf response.
-fn response(settings: &ForwardAuth, answer: RateLimitResponse) -> Response {
+/// 200 or the rejection, with the headers and the body of the protobuf response.
+fn response(settings: &ForwardAuth, answer: Answer) -> Response {
+    let status = settings.status_of_denial(answer.denial_status);
+    let answer = answer.response;
     let mut headers = axum::http::HeaderMap::from_iter(json::headers_of(&answer));
     if answer.overall_code() != Code::OverLimit {
         return headers.into_response();
@@ -126,7 +129,7 @@ fn response(settings: &ForwardAuth, answer: RateLimitResponse) -> Response {
     }
     let plain = HeaderValue::from_static("text/plain");
     headers.entry(header::CONTENT_TYPE).or_insert(plain);
-    (settings.reject_status, headers, Body::from(answer.raw_body)).into_response()
+    (status, headers, Body::from(answer.raw_body)).into_response()
 }
 
 fn retry_after_ms(answer: &RateLimitResponse) -> Option<HeaderValue> {

@@ -33,7 +33,11 @@ pub(super) fn bottomless(rate: Rate, epoch_ns: u64) -> GcraPlan {
 
 /// The counters of a rule for the demand table, which never deny.
 fn without_limit(rule: &Rule, spec: &SubSpec) -> SubSpec {
-    let plan = Plan::new(&rule.algorithm).map_window(|window| window.with_limit(OPEN_LIMIT));
+    let algorithm = match rule.calendar {
+        Some(_) => gabion_rule::own_limits::counted_algorithm(rule),
+        None => rule.algorithm,
+    };
+    let plan = Plan::new(&algorithm).map_window(|window| window.with_limit(OPEN_LIMIT));
     let plan = plan.map_bucket(|bucket| bottomless(rule.rate, bucket.epoch_ns()));
     SubSpec { plan, ..*spec }.with_lineage(spec.identity.short())
 }

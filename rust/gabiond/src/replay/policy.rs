@@ -284,6 +284,7 @@ impl Policy {
             .chain(clauses.map(|clause| &clause.key[..]))
             .chain(rule.tiers.iter().map(|tiers| tiers.by()))
             .chain(own_limits::limit_from(rule))
+            .chain(rule.calendar_attributes())
             .chain(rule.switch.iter().filter_map(|s| s.flag.by.as_deref()))
             .chain(rule.charge.iter().map(|_| &b"status"[..]));
         let names = names.map(|name| String::from_utf8_lossy(name).into_owned());

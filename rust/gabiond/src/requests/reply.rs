@@ -149,7 +149,7 @@ impl Reply {
         };
         let denial = (!allowed).then(|| {
             let mut denial = Denial {
-                status: status.as_u16(),
+                status: answer.denial_status.unwrap_or(status.as_u16()),
                 content_type: None,
                 body: None,
             };

@@ -134,8 +134,8 @@ impl<'r> Context<'r> {
         }
     }
 
-    /// Rejects the request. The body is the rule's own, or else the location's, or else nginx's
-    /// error page, which returning a status triggers.
+    /// Rejects the request. The status and the body are the rule's own, or else the location's.
+    /// Without a body, returning the status triggers nginx's error page.
     pub(super) fn reject(&self, answer: &Answer, status: u16) -> ngx_int_t {
         // If a redirect has led here, the request still pays for the upstreams that it has used.
         self.charge_before_redirect();
@@ -146,6 +146,8 @@ impl<'r> Context<'r> {
         if rule.is_some_and(|rule| self.bound(rule).rule.charge.is_some()) {
             self.r.discard_credentials();
         }
+        let denial = rule.and_then(|rule| self.bound(rule).rule.denial.as_ref());
+        let status = denial.and_then(|denial| denial.status).unwrap_or(status);
         let of_rule = rule.and_then(|at| self.compiled(at)?.body.as_ref());
         if let Some(body) = of_rule.or(self.loc.body.as_deref())
             && let Some(text) = body.render(self.r)

@@ -75,7 +75,7 @@ impl Node {
     /// Replicates a manual ban or exemption that was given at this member. Its register is kept
     /// until its end, and for at least ten minutes, so that a lifting has time to spread.
     pub fn publish_manual(&mut self, manual: Manual) {
-        let until_ms = manual.term.until_ms().max(manual.term.at_ms() + RECENT_MS);
+        let until_ms = manual.until_ms().max(manual.term.at_ms() + RECENT_MS);
         self.merge_manual(vec![ManualEntry { manual, until_ms }]);
     }
 

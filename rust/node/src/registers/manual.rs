@@ -3,7 +3,8 @@
 //! An entry that has ended (`term.until_ms()`) or was lifted stays until its register expires
 //! (`until_ms`), so that an older copy at a peer cannot bring it back.
 //!
-//! A member stores 16,384 registers, and refuses a command that would make more than 4,096 active.
+//! A member stores 24,576 registers, and refuses a command that would make more than 4,096 bans and
+//! exemptions active, or keep more than 4,096 adjustments.
 //! When the store is full, the register that was lifted or ended first is evicted. A peer that
 //! missed that lifting can then bring the ban back.
 
@@ -25,7 +26,7 @@ pub(super) struct ManualEntries {
 
 /// The key of an entry in `by_end`: when it ends or was lifted, and its name.
 fn end_of(manual: &Manual) -> (u64, manual::Name) {
-    let end_ms = manual.term.until_ms().max(manual.term.at_ms());
+    let end_ms = manual.until_ms().max(manual.term.at_ms());
     (end_ms, manual.name())
 }
 

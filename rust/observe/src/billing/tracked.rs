@@ -75,7 +75,7 @@ pub(super) fn periods_of(rule: &Rule) -> Option<Periods> {
 }
 
 fn has_periods(rule: &Rule) -> bool {
-    periods_of(rule).is_some()
+    rule.calendar.is_some() || periods_of(rule).is_some()
 }
 
 /// Whether a rule's key depends on an attribute.

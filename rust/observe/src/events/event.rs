@@ -39,6 +39,10 @@ pub enum Kind {
     Exempted,
     /// An operator has ended an exemption.
     ExemptionLifted,
+    /// An operator has raised a key's limit for its period.
+    Granted,
+    /// An operator has corrected a key's usage.
+    Corrected,
     /// An operator has reset a key's counter.
     KeyReset,
     /// An operator has reset all counters of a limiter.
@@ -66,6 +70,8 @@ impl Kind {
             Kind::BanLifted => "ban_lifted",
             Kind::Exempted => "exempted",
             Kind::ExemptionLifted => "exemption_lifted",
+            Kind::Granted => "granted",
+            Kind::Corrected => "corrected",
             Kind::KeyReset => "key_reset",
             Kind::LimiterReset => "limiter_reset",
             Kind::FlagSet => "flag_set",
@@ -123,18 +129,25 @@ pub struct Event {
     /// The reason that an operator gave.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// The percentage that was reached. The next four fields have the key's usage and its limit,
-    /// and the bounds of the period in which it was reached.
+    /// The percentage that was reached. The next two fields have the key's usage and its limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) threshold: Option<u8>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) used: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) limit: Option<u64>,
+    /// The start of the period that a threshold or an adjustment belongs to.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) period_start: Option<String>,
+    pub period_start: Option<String>,
+    /// The end of that period.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) period_end: Option<String>,
+    pub period_end: Option<String>,
+    /// The hits of a grant or a correction.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hits: Option<i64>,
+    /// The id that the operator gave it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub adjustment_id: Option<String>,
     /// The length of a ban or an exemption.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) seconds: Option<u32>,
@@ -182,6 +195,8 @@ macro_rules! log_at {
             limit = $event.limit,
             period_start = $event.period_start.as_deref(),
             period_end = $event.period_end.as_deref(),
+            hits = $event.hits,
+            adjustment_id = $event.adjustment_id.as_deref(),
             dry_run = $event.dry_run,
             reason = $event.reason.as_deref(),
             id = id_text($event.id).as_str(),
@@ -219,6 +234,15 @@ impl Event {
         let time_ns = wall_ns();
         let moment = if kind.is_of_each_member() { 0 } else { time_ns };
         Event::new(kind, message, time_ns, subject, &[moment])
+    }
+
+    /// A grant or a correction. Members that are given the same id give the event the same id too.
+    pub fn adjusted(kind: Kind, message: &str, id: &str, hits: i64) -> Event {
+        Event {
+            hits: Some(hits),
+            adjustment_id: Some(id.to_owned()),
+            ..Event::new(kind, message, wall_ns(), id.as_bytes(), &[])
+        }
     }
 
     /// These rules have become the active ones.

@@ -93,7 +93,8 @@ impl Look<'_> {
             Arc::ptr_eq(rules, &recheck.rules) || rules.rule(check.rule) == Some(rule);
         let has_same_limit =
             rule.tiers.is_none() || recheck.revision == revision_of(&recheck.rules);
-        let is_same_period = Period::of(rule, now) == Period::of(rule, recheck.decided_at);
+        let period = Period::of_check(check, rule, recheck.decided_at);
+        let is_same_period = period.is_some_and(|period| now < period.end);
         if !is_same_rule || !has_same_limit || !is_same_period {
             return;
         }

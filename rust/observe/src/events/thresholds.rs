@@ -119,7 +119,7 @@ impl Shared {
         let thresholds = rules.notify(check.rule).unwrap_or_default();
         let reachable = thresholds.up_to(at_most.percent());
         reachable.highest()?;
-        let period = Period::of(rules.rule(check.rule)?, now)?;
+        let period = Period::of_check(check, rules.rule(check.rule)?, now)?;
         // When an operator last reset the key's counter; 0 for never.
         let last_reset_ms = memory.resets().last_ms(check.key);
         // Only a reset in this period counts. Members forget the resets of earlier periods at

@@ -73,7 +73,11 @@ impl<R: Rules> Catalog for R {
             hits: part.hits,
             ..Cost::ONE
         };
-        Some(Check::recalled(self, applies, cost))
+        Some(Check {
+            // A limit that the request has kept includes the grants that it had.
+            has_grants: part.limit.is_some(),
+            ..Check::recalled(self, applies, cost)
+        })
     }
 
     fn plan_of(&self, check: &Check) -> Option<Plan> {

@@ -26,6 +26,7 @@ use gabion_table::Table;
 use gabion_table::in_flight::Want;
 
 use super::{Catalog as _, End, Host, Lifecycle, Pending};
+use crate::calendar::Renewal;
 use crate::prices::Settlements;
 use crate::{Batch, Check, Finding};
 
@@ -207,6 +208,7 @@ impl Lifecycle {
                 batch.checks.push(Check {
                     // This lets the steps below find the check's `Pending` again.
                     descriptor: position,
+                    renewal: pending.anchor.map(Renewal::new).or(check.renewal),
                     ..check.settled(Some(hits(&check)))
                 });
             }
@@ -299,6 +301,7 @@ impl Lifecycle {
                     _ => Holds::Reservation,
                 },
                 is_waived: false,
+                anchor: None,
             });
             let Some(check) = check.filter(Check::holds) else {
                 continue;

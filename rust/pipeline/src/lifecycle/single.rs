@@ -45,12 +45,13 @@ impl Single {
         let (&[slot], &[only]) = (&slots[..], &pending[..]) else {
             return None;
         };
-        // A status that has waived the cost has no place in this form.
+        // Neither a status that has waived the cost nor a calendar has a place in this form.
         let Pending {
             part,
             rule,
             holds,
             is_waived: false,
+            anchor: None,
         } = only
         else {
             return None;
@@ -83,6 +84,7 @@ impl From<Single> for Lifecycle {
             rule: single.rule,
             holds: single.holds,
             is_waived: false,
+            anchor: None,
         };
         Lifecycle {
             end: End::Reported,
@@ -111,6 +113,7 @@ mod tests {
             rule: RuleIdx::MAX,
             holds: Holds::Reservation,
             is_waived: false,
+            anchor: None,
         };
         let slot = Slot {
             id: u64::MAX - 5,

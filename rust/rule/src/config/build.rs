@@ -74,7 +74,8 @@ impl Validator<'_> {
         let descriptors = self.descriptors();
         let switch = self.rule_switch();
         let charge = self.charge();
-        self.check_attributes(&descriptors, switch.as_ref());
+        let calendar = self.calendar();
+        self.check_attributes(&descriptors, switch.as_ref(), calendar.as_deref());
         self.check_replaces();
         let limit = self.limit();
         let pace = self.pace(limit.as_ref());
@@ -94,6 +95,7 @@ impl Validator<'_> {
             replaces: config.replaces.clone(),
             rate: limit.rate,
             algorithm: limit.algorithm,
+            calendar,
             mode: self.mode(),
             quota: config.mode == Some(ModeWord::Quota),
             metric_values: config.metric_values.clone(),

@@ -144,7 +144,7 @@ impl RuleConfig {
         }
     }
 
-    /// Combines `raw_body`, `raw_body_type` and `raw_headers`. Headers need no body.
+    /// Combines `status`, `raw_body`, `raw_body_type` and `raw_headers`. Headers need no body.
     pub(super) fn denial(&self) -> Result<Option<Denial>, RuleError> {
         let mut denial = match (&self.raw_body, &self.raw_body_type) {
             (Some(body), content_type) => Denial::new(body, content_type.as_deref())?,
@@ -154,6 +154,7 @@ impl RuleConfig {
                 return Err(RuleError::invalid("raw_body_type", why));
             }
         };
+        denial.status = self.status;
         for (name, value) in self.raw_headers.iter().flat_map(|headers| &headers.0) {
             denial.add_header(name, value)?;
         }

@@ -3,9 +3,10 @@
 //! A rule with `burst` is a token bucket. Any other rule counts hits in a window, which is divided
 //! into buckets of time that expire one by one.
 
-use super::WrittenRate;
 use super::build::Validator;
 use super::parse::SECOND_NS;
+use super::{PaceWord, RuleConfig, WindowConfig, WrittenRate};
+use crate::calendar::{Calendar, Unit};
 use crate::duration::DurationText;
 use crate::error::{NoticeKind, RuleError};
 use crate::limits::{
@@ -46,8 +47,24 @@ hint: "a rate like 100r/s, or concurrency; mode=disabled, deny and unlimited nee
         match (config.concurrency, config.burst) {
             (Some(slots), _) => self.concurrency(slots),
             (None, Some(burst)) => self.token_bucket(written, burst),
-            (None, None) => self.window(written, config.window),
+            (None, None) => match &config.window {
+                None => self.window(written, None),
+                Some(WindowConfig::Length(length)) => self.window(written, Some(*length)),
+                Some(WindowConfig::Calendar(written_calendar)) => {
+                    self.keep(check_periods(config, written, written_calendar.calendar))?;
+                    let length = DurationText(written_calendar.calendar.nominal_ns());
+                    self.window(written, Some(length))
+                }
+            },
         }
+    }
+
+    /// The calendar in `window`, if that is a mapping.
+    pub(super) fn calendar(&mut self) -> Option<Box<Calendar>> {
+        let Some(WindowConfig::Calendar(written)) = &self.config.window else {
+            return None;
+        };
+        self.keep(Calendar::new(written)).map(Box::new)
     }
 
     /// The options of a window that the rule has.
@@ -222,6 +239,35 @@ hint: "a rate like 100r/s, or concurrency; mode=disabled, deny and unlimited nee
         });
         to_ns
     }
+}
+
+/// Refuses the options that need all keys of a rule to share their periods.
+fn check_periods(config: &RuleConfig, rate: WrittenRate, unit: Unit) -> Result<(), RuleError> {
+    let is_fixed = "a calendar has fixed windows; remove bucket and sliding";
+    let (second, why) = if config.bucket.is_some() {
+        ("bucket", is_fixed)
+    } else if config.sliding.is_some() {
+        ("sliding", is_fixed)
+    } else if config.pace == Some(PaceWord::Strict) {
+        ("pace", "a calendar has no shares; use pace: fast or exact")
+    } else if matches!(config.queue(), Ok(Some(_))) {
+        (
+            "queue",
+            "a calendar renews too seldom to wait for; queue under a rule with a short rate",
+        )
+    } else if unit == Unit::Year && rate.period_ns != unit.nominal_ns() {
+        (
+            "rate",
+            "years differ in length; write the rate per year, like 1000r/y",
+        )
+    } else {
+        return Ok(());
+    };
+    Err(RuleError::Conflict {
+        first: "window",
+        second,
+        why,
+    })
 }
 
 /// Refuses a calendar month that is not a fixed window.

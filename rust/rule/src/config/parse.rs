@@ -8,7 +8,8 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{ErrorBudget, QueueConfig, QueueMapping, WrittenRate};
+use super::{ErrorBudget, QueueConfig, QueueMapping, WindowConfig, WrittenRate};
+use crate::calendar::CalendarConfig;
 use crate::duration::{DurationText, parse_duration_ns, shorten};
 use crate::error::RuleError;
 use crate::limits::{MAX_WINDOW_NS, MIN_BUCKET_NS};
@@ -96,12 +97,6 @@ fn duration(
     ))
 }
 
-pub(super) fn window<'d, D: Deserializer<'d>>(from: D) -> Read<'d, DurationText, D> {
-    optional(from, |text| {
-        duration("window", text, MIN_BUCKET_NS..=MAX_WINDOW_NS)
-    })
-}
-
 pub(super) fn bucket<'d, D: Deserializer<'d>>(from: D) -> Read<'d, DurationText, D> {
     optional(from, |text| {
         duration("bucket", text, MIN_BUCKET_NS..=MAX_WINDOW_NS)
@@ -185,6 +180,16 @@ pub(super) fn ban_after<'d, D: Deserializer<'d>>(from: D) -> Read<'d, u32, D> {
     })
 }
 
+pub(super) fn status<'d, D: Deserializer<'d>>(from: D) -> Read<'d, u16, D> {
+    optional(from, |text| match text.trim().parse() {
+        Ok(status @ 400..=599) => Ok(status),
+        _ => {
+            let why = "it is not the HTTP status of a denial";
+            Err(malformed("status", text, why, "a number from 400 to 599"))
+        }
+    })
+}
+
 pub(super) fn reserve<'d, D: Deserializer<'d>>(from: D) -> Read<'d, bool, D> {
     optional(from, |text| {
         let why = "the estimate is the request's number of hits, not a setting";
@@ -256,6 +261,31 @@ impl<'d> Visitor<'d> for QueueVisitor {
 
     fn visit_map<A: MapAccess<'d>>(self, mapping: A) -> Result<QueueConfig, A::Error> {
         QueueMapping::deserialize(MapAccessDeserializer::new(mapping)).map(QueueConfig::Mapping)
+    }
+}
+
+impl<'d> Deserialize<'d> for WindowConfig {
+    fn deserialize<D: Deserializer<'d>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(WindowVisitor)
+    }
+}
+
+struct WindowVisitor;
+
+impl<'d> Visitor<'d> for WindowVisitor {
+    type Value = WindowConfig;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a time, or a mapping like {calendar: day, zone: Europe/Berlin}")
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<WindowConfig, E> {
+        let length = duration("window", text, MIN_BUCKET_NS..=MAX_WINDOW_NS);
+        length.map(WindowConfig::Length).map_err(E::custom)
+    }
+
+    fn visit_map<A: MapAccess<'d>>(self, mapping: A) -> Result<WindowConfig, A::Error> {
+        CalendarConfig::deserialize(MapAccessDeserializer::new(mapping)).map(WindowConfig::Calendar)
     }
 }
 

@@ -5,7 +5,7 @@ use serde_saphyr::FlowMap;
 
 use super::{
     ChargeConfig, ChargeTime, DescriptorConfig, ErrorBudget, ModeWord, PaceWord, QueueConfig,
-    RuleConfig, TiersConfig, WrittenRate,
+    RuleConfig, TiersConfig, WindowConfig, WrittenRate,
 };
 use crate::control::Switch;
 use crate::duration::DurationText;
@@ -35,10 +35,11 @@ impl RuleConfig {
         if !rule.mode.counts() {
             omit(&mut config.rate, WrittenRate::UNUSED);
         }
-        if config.bucket == config.window {
+        if rule.algorithm.bucket_ns() == rule.algorithm.window_ns() {
             config.bucket = None;
         }
-        omit(&mut config.window, DurationText(rule.period_ns()));
+        let period = WindowConfig::Length(DurationText(rule.period_ns()));
+        omit(&mut config.window, period);
         omit(&mut config.sliding, Sliding::Live);
         omit(&mut config.reserve, false);
         omit(&mut config.mode, ModeWord::Enforce);
@@ -105,6 +106,7 @@ impl RuleConfig {
             limit_from: rule.limit_from().map(text),
             charge: rule.charge.as_ref().map(charge),
             log: rule.log.clone(),
+            status: denial.status,
             raw_body: denial.body,
             raw_body_type: denial.content_type,
             raw_headers: has_headers.then_some(Entries(denial.headers)),
@@ -128,7 +130,11 @@ impl RuleConfig {
             rate: rule.rate,
             period_ns: rule.period_ns(),
         });
-        config.window = rule.algorithm.window_ns().map(DurationText);
+        let length = rule.algorithm.window_ns().map(DurationText);
+        config.window = match &rule.calendar {
+            Some(calendar) => Some(WindowConfig::Calendar(calendar.config().clone())),
+            None => length.map(WindowConfig::Length),
+        };
         config.bucket = rule.algorithm.bucket_ns().map(DurationText);
         config.burst = rule.algorithm.burst();
         config

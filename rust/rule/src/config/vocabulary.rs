@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use super::ChargeTime;
 use super::build::Validator;
 use super::limit::Limit;
+use crate::calendar::Calendar;
 use crate::condition::{Alternative, Test};
 use crate::control::Switch;
 use crate::duration::shorten;
@@ -33,6 +34,7 @@ impl Validator<'_> {
         &mut self,
         parts: &[DescriptorPattern],
         switch: Option<&Switch>,
+        calendar: Option<&Calendar>,
     ) {
         let config = self.config;
         let matching = config.matching.unwrap_or_default();
@@ -90,6 +92,9 @@ impl Validator<'_> {
             && !name.is_empty()
         {
             self.check_visible("limit_from", [name.as_bytes()], matching, parts);
+        }
+        if let Some(calendar) = calendar {
+            self.check_visible("window", calendar.attributes(), matching, parts);
         }
         if let Some(switch) = switch {
             self.check_visible(switch.word(), switch.flag.by.as_deref(), matching, parts);

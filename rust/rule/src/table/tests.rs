@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::Key;
-use crate::config::{DescriptorConfig, ErrorBudget, ModeWord, RuleConfig};
+use crate::config::{DescriptorConfig, ErrorBudget, ModeWord, RuleConfig, WindowConfig};
 use crate::duration::DurationText;
 use crate::error::Place;
 use crate::key::KeyHasher;
@@ -196,7 +196,7 @@ fn duplicate_counters_are_rejected_with_both_locations() {
 #[test]
 fn the_identity_covers_the_shape_and_nothing_else() {
     let mut base = spec("r", &[("ip", "*"), ("path", "/a*")], "60r/m");
-    base.window = seconds(60);
+    base.window = seconds(60).map(WindowConfig::Length);
     let id = |spec: &RuleConfig| spec.build(&[]).unwrap().0.identity();
     let same: [&dyn Fn(&mut RuleConfig); 7] = [
         &|s| s.rate = Some("2r/s".parse().unwrap()),
@@ -213,7 +213,7 @@ fn the_identity_covers_the_shape_and_nothing_else() {
     let other: [&dyn Fn(&mut RuleConfig); 9] = [
         &|s| s.domain = Some("e".into()),
         &|s| s.name = "q".into(),
-        &|s| s.window = seconds(120),
+        &|s| s.window = seconds(120).map(WindowConfig::Length),
         &|s| s.sliding = Some(Sliding::Weighted),
         &|s| s.bucket = seconds(1),
         &|s| s.sliding = Some(Sliding::Strict),

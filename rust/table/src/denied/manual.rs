@@ -10,13 +10,13 @@ use gabion_rule::denied::{Dated, Scope};
 use gabion_rule::manual::{Kind, Manual, Name, Topic};
 
 use super::{
-    AT_MANUAL, AT_MANUAL_CHANGES, BAN, DeniedKeys, Entry, LAST_MS, Row, SCOPE, SETTINGS, Subject,
-    TEXT,
+    AT_ADJUSTMENT_CHANGES, AT_MANUAL, AT_MANUAL_CHANGES, BAN, DeniedKeys, Entry, LAST_MS, Row,
+    SCOPE, SETTINGS, Subject, TEXT,
 };
 use crate::mem::Mem;
 
 /// The fixed scope of the rows with this topic and kind.
-fn scope_of(topic: Topic, kind: Kind) -> Scope {
+pub(super) fn scope_of(topic: Topic, kind: Kind) -> Scope {
     let name = match (topic, kind) {
         (Topic::Key, Kind::Ban) => b"\0by hand",
         (Topic::Key, Kind::Exemption) => b"\0exempt ",
@@ -24,6 +24,8 @@ fn scope_of(topic: Topic, kind: Kind) -> Scope {
         (Topic::Client, Kind::Exemption) => b"\0net exm",
         (Topic::Reason, Kind::Ban) => b"\0why ban",
         (Topic::Reason, Kind::Exemption) => b"\0why exm",
+        (Topic::Adjustment, _) => b"\0adjust ",
+        (Topic::AdjustmentReason, _) => b"\0why adj",
     };
     // Not a dry run, and not shared, which is what marks the scope as local.
     Scope(u64::from_le_bytes(*name)).with(false, false)
@@ -36,7 +38,7 @@ fn subject_of((topic, kind, key): Name) -> Subject {
 /// The key's bit in `AT_MANUAL`, a one-word Bloom filter of the keys that have had a manual entry.
 /// A clear bit spares a request the search. Bits are never cleared.
 #[inline(always)]
-fn bit_of(key: Key) -> u64 {
+pub(super) fn bit_of(key: Key) -> u64 {
     1 << (key.a % 64)
 }
 
@@ -58,7 +60,7 @@ pub fn manual_of(Entry { own, ban, .. }: &Entry) -> Option<Manual> {
 }
 
 impl DeniedKeys {
-    /// Whether any key or network may have a manual ban or exemption.
+    /// Whether any key or network may have a manual ban, an exemption or an adjustment.
     #[inline(always)]
     pub fn has_exceptions(&self) -> bool {
         self.has_clients() || self.0.load(AT_MANUAL) != 0
@@ -75,22 +77,19 @@ impl DeniedKeys {
     fn manual_row(&self, manual: &Manual, now_ms: u64) -> Option<Row> {
         let subject = subject_of(manual.name());
         let row = match manual.topic {
-            // A reason tries the 12 ways of rules with `ban` first, which leaves the other 4 to
-            // manual bans and exemptions.
-            Topic::Reason => self
-                .claim(subject, true, now_ms)
-                .or_else(|| self.claim(subject, false, now_ms))?,
             Topic::Key | Topic::Client => self.claim(subject, false, now_ms)?,
+            _ => self.claim_anywhere(subject, now_ms)?,
         };
         self.0.swap(row.word(SETTINGS), manual.scope.0);
         self.0.swap(row.word(LAST_MS), now_ms);
         match manual.topic {
             Topic::Key => self.raise(AT_MANUAL, bit_of(manual.key)),
-            Topic::Reason if manual.term > self.ban(subject, now_ms) => {
-                // A later reason replaces the text, which `store_text` would otherwise keep.
+            Topic::Client => {}
+            _ if manual.term > self.ban(subject, now_ms) => {
+                // A later register replaces the text, which `store_text` would otherwise keep.
                 self.0.swap(row.word(TEXT), 0);
             }
-            Topic::Reason | Topic::Client => {}
+            _ => {}
         }
         self.store_text(row, || Some(&manual.sealed));
         Some(row)
@@ -104,7 +103,10 @@ impl DeniedKeys {
                 self.0.fetch_add(AT_MANUAL_CHANGES, 1);
             }
             Topic::Client => self.note_client_change(),
-            Topic::Reason => {}
+            Topic::Adjustment => {
+                self.0.fetch_add(AT_ADJUSTMENT_CHANGES, 1);
+            }
+            Topic::Reason | Topic::AdjustmentReason => {}
         }
     }
 
@@ -133,7 +135,7 @@ impl DeniedKeys {
 
     /// The active bans and exemptions of one topic.
     pub fn all_manual(&self, topic: Topic, now_ms: u64) -> Vec<Manual> {
-        if !self.has_any_manual() && !self.has_had_clients() {
+        if topic != Topic::Adjustment && !self.has_any_manual() && !self.has_had_clients() {
             return Vec::new();
         }
         let scopes = Kind::ALL.map(|kind| scope_of(topic, kind).0);
@@ -188,7 +190,7 @@ impl DeniedKeys {
 
     /// Stores an entry that was given at this member, and has the gossip thread send it at once.
     /// The term is written unconditionally, since `give` has chosen its start.
-    fn store_given(&self, manual: &Manual, now_ms: u64) -> bool {
+    pub(super) fn store_given(&self, manual: &Manual, now_ms: u64) -> bool {
         let Some(row) = self.manual_row(manual, now_ms) else {
             return false;
         };
@@ -203,7 +205,7 @@ impl DeniedKeys {
     /// Stores a manual entry from a peer or a file, unless a later one is known.
     pub fn merge_manual(&self, manual: &Manual, now_ms: u64) {
         let term = manual.term.credible(now_ms);
-        let is_active = term.until_ms() > now_ms;
+        let is_active = manual.topic.until_ms(term) > now_ms;
         // A lifting or an expired term is not worth a new row.
         let row = if is_active {
             self.manual_row(manual, now_ms)

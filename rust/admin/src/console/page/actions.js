@@ -4,9 +4,11 @@ import { asFailure, hasToken, setToken, write } from './api.js';
 import { byId, make, sentence, setText, typed } from './dom.js';
 
 /**
- * `term` asks for how long and why, and `value` for a flag's value.
+ * `term` asks for how long and why, and `value` for a flag's value. `hits` is the label under which
+ * a grant or a correction asks for its amount.
  * @typedef {{verb: string, title: string, subject: string, effect: string, route: string,
- *   rule?: string, parameters: import('./api.js').Parameters, term?: boolean, value?: string}} Action
+ *   rule?: string, parameters: import('./api.js').Parameters, term?: boolean, value?: string,
+ *   hits?: string}} Action
  */
 
 const MESSAGE_MS = 10_000;
@@ -18,6 +20,10 @@ const tokenLabel = byId('token-label');
 const tokenInput = typed('token', HTMLInputElement);
 const reasonInput = typed('reason', HTMLInputElement);
 const valueInput = typed('value', HTMLInputElement);
+const adjustmentFields = typed('adjustment', HTMLFieldSetElement);
+const hitsInput = typed('hits', HTMLInputElement);
+const idInput = typed('adjustment-id', HTMLInputElement);
+const periodInput = typed('period', HTMLSelectElement);
 
 /** @type {Action | undefined} */
 let pending;
@@ -38,8 +44,15 @@ function confirmAction(action) {
   setText(byId('confirm-error'), '');
   setText(proceedButton, action.verb);
   byId('term-label').hidden = !action.term;
-  byId('reason-label').hidden = !action.term;
-  reasonInput.value = '';
+  byId('reason-label').hidden = !action.term && !action.hits;
+  setText(byId('reason-text'), action.hits ? 'Reason' : 'Reason (optional)');
+  reasonInput.required = Boolean(action.hits);
+  adjustmentFields.hidden = !action.hits;
+  adjustmentFields.disabled = !action.hits;
+  setText(byId('hits-text'), action.hits ?? '');
+  byId('period-label').hidden = action.route !== 'correct';
+  periodInput.value = 'current';
+  for (const input of [reasonInput, hitsInput, idInput]) input.value = '';
   byId('value-label').hidden = action.value === undefined;
   valueInput.value = action.value ?? '';
   tokenLabel.hidden = isTokenAccepted;
@@ -90,7 +103,12 @@ function showRefusal(action, { status, message, code }) {
 async function send(action) {
   const parameters = { ...action.parameters };
   if (action.term) parameters.for = typed('term', HTMLSelectElement).value;
-  if (action.term) parameters.reason = reasonInput.value.trim() || null;
+  if (action.term || action.hits) parameters.reason = reasonInput.value.trim() || null;
+  if (action.hits) {
+    parameters.hits = hitsInput.value;
+    parameters.id = idInput.value.trim();
+    parameters.period = periodInput.value;
+  }
   if (action.value !== undefined) parameters.value = valueInput.value.trim();
   if (!tokenLabel.hidden) setToken(tokenInput.value.trim());
   try {

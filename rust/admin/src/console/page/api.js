@@ -10,7 +10,7 @@
  *   has_few_samples: boolean, is_masked: boolean, is_known?: boolean, slowed?: string,
  *   reason?: string | null, since_unix_s?: number, why_no_ban: string | null,
  *   is_charged_late: boolean, counts_while_exempt?: boolean, id: string, tag: string,
- *   plan: string | null}} KeyRow
+ *   plan: string | null, has_periods: boolean}} KeyRow
  * @typedef {{network: string, state: string, left_s: number, reason: string | null,
  *   since_unix_s?: number}} Held
  * @typedef {{client: string, held?: Held | null, share?: number,

@@ -10,7 +10,7 @@ import { liveTable } from './table.js';
 /**
  * @typedef {{type: string, unix_s: number, message?: string, member?: string, rule?: string,
  *   limiter?: string, flag?: string, lookup?: string, key?: string, client?: string,
- *   reason?: string, seconds?: number}} PastEvent
+ *   reason?: string, seconds?: number, hits?: number, adjustment_id?: string}} PastEvent
  * @typedef {{domain: string, rule: string, key: string, what: string, first_unix_s: number,
  *   last_unix_s: number, count: number, limit: number | null, mean_ms: number | null,
  *   ban: PastEvent | null, network?: string}} Spell
@@ -67,7 +67,10 @@ function rowOfSpell(spell) {
  */
 function rowOfEvent(event) {
   const { unix_s, seconds, reason } = event;
-  const term = seconds ? [`for ${duration(seconds)}`] : [];
+  const facts = seconds ? [`for ${duration(seconds)}`] : [];
+  if (event.hits) facts.push(`by ${whole(event.hits)}`);
+  if (event.adjustment_id) facts.push(`id ${event.adjustment_id}`);
+  if (event.member) facts.push(`at ${event.member}`);
   return {
     id: JSON.stringify(event),
     atS: unix_s,
@@ -75,7 +78,7 @@ function rowOfEvent(event) {
     key: event.client ?? event.key ?? '',
     of: event.rule ?? event.limiter ?? event.flag ?? event.lookup ?? '',
     what: event.message ?? event.type,
-    facts: [...term, `at ${event.member}`, ...originOf({ reason })],
+    facts: [...facts, ...originOf({ reason })],
   };
 }
 

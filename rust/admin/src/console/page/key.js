@@ -23,6 +23,7 @@ import { meter, nameLink, setBadge } from './table.js';
 const SLOWED_S = 60;
 /** The most rules whose history is asked for one by one. */
 const HISTORIES_MAX = 4;
+const ACTIONS_MAX = 5;
 
 /** @param {UsageRow} row */
 function factsOfKey(row) {
@@ -57,7 +58,7 @@ function usageItem() {
   const [mode, status] = Array.from({ length: 2 }, () => make('span', ''));
   const [subject, facts] = Array.from({ length: 2 }, () => make('div', 'quiet'));
   const usage = meter();
-  const buttons = [actionButton(), actionButton(), actionButton()];
+  const buttons = Array.from({ length: ACTIONS_MAX }, actionButton);
   for (const { element } of buttons.slice(1)) element.className = 'minor';
   /** @param {UsageRow | ClientRow} row */
   const update = (row) => {

@@ -62,7 +62,31 @@ export function actionsOf(row) {
   const bans = mayBan ? [{ ...ban, route: 'ban' }] : [];
   const exemptions = row.exempt_s || !row.dry_run ? [{ ...exempt, route: 'exempt' }] : [];
   const both = row.exempt_s ? [...exemptions, ...bans] : [...bans, ...exemptions];
-  return [...both, { ...reset, route: 'reset' }];
+  const adjustments = row.has_periods ? adjustmentsOf({ ...about, parameters: named }, rule) : [];
+  return [...both, { ...reset, route: 'reset' }, ...adjustments];
+}
+
+/**
+ * @param {Pick<Action, 'subject' | 'rule' | 'parameters'>} about
+ * @param {string} rule
+ * @returns {Action[]}
+ */
+function adjustmentsOf(about, rule) {
+  const grant = {
+    verb: 'Grant',
+    title: 'Grant this key more hits?',
+    effect: `${rule} will raise its limit at every member, until its period ends.`,
+    route: 'grant',
+    hits: 'Further hits',
+  };
+  const correct = {
+    verb: 'Correct',
+    title: 'Correct the usage of this key?',
+    effect: `${rule} will add these hits to its usage at every member, and in exports.`,
+    route: 'correct',
+    hits: 'Hits to add, or with a minus to remove',
+  };
+  return [grant, correct].map((action) => ({ ...about, ...action }));
 }
 
 /**

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 
 use gabion_observe::billing::is_billed;
 use gabion_rule::lists::{Location, list_of};
-use gabion_rule::own_limits::limit_from;
+use gabion_rule::own_limits::{limit_from, rows};
 use gabion_rule::{Key, Mode};
 
 use super::counters::STRANGER;
@@ -81,8 +81,14 @@ impl Meters<'_> {
         let mut is_any_used = false;
         for rule in rules {
             let mut used = self.all_keys_of(rule, customers);
-            used.retain(|key| self.used(&rule.limit, *key, None) > 0);
-            if used.is_empty() {
+            // The key of a customer under a calendar does not tell the period without the date.
+            let is_unused = if rule.limit.has_calendar() {
+                self.usage_except(&rule.limit, &[]).is_empty()
+            } else {
+                used.retain(|key| self.used(&rule.limit, *key, &[]) > 0);
+                used.is_empty()
+            };
+            if is_unused {
                 unused.push(rule);
             } else {
                 is_any_used = true;
@@ -214,6 +220,20 @@ impl Meters<'_> {
         Some(Quota::of(own)?.most)
     }
 
+    /// The hits of a row under a calendar; `None` unless it is a counter of the export's period.
+    fn usage_of_period(&self, limit: &Limit<'_>, row: Key) -> Option<u64> {
+        let rule = limit.rule?;
+        let (table, at) = limit.state.table?;
+        let anchor = rule.calendar.as_ref()?.anchor.starting_on(row.day());
+        let mut period = anchor.period_of(anchor.today(self.now));
+        if self.period == Period::Previous {
+            period = anchor.period_of(period.start.saturating_sub(1));
+        }
+        let is_refund = table.read(at, row.refunded(), self.now).used > 0;
+        let hits = || rows::used(&table.rows_at(at, self.now), row, rule.unit());
+        (period.start == row.day() && !is_refund).then(hits)
+    }
+
     /// The usage of each of a rule's counters but the `known` ones.
     fn usage_except(&self, limit: &Limit<'_>, known: &[Key]) -> Vec<u64> {
         let Some((table, at)) = limit.state.table else {
@@ -224,10 +244,15 @@ impl Meters<'_> {
         let mut seen = BTreeSet::from_iter(known.iter().flat_map(|key| [key.a, key.refunds().a]));
         let mut all = Vec::new();
         table.each_key(at, u64::MAX, |key| {
+            if limit.has_calendar() {
+                let hits = self.usage_of_period(limit, key);
+                all.extend(hits.filter(|_| seen.insert(key.a)));
+                return;
+            }
             let is_refund =
                 key == Key::REFUND_MARK || table.read_previous(at, key.refunded(), self.now) > 0;
             if !is_refund && seen.insert(key.a) {
-                all.push(self.used(limit, key, None));
+                all.push(self.used(limit, key, &[]));
             }
         });
         all.retain(|hits| *hits > 0);

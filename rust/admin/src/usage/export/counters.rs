@@ -136,7 +136,7 @@ impl Meters<'_> {
                 // A key that the conditions exclude now is kept if it has usage, since they may
                 // have let it in under its earlier plan.
                 let applies = !excludes(rules, index, from, values);
-                (applies || self.used(limit, key, None) > 0).then_some(key)
+                (applies || self.used(limit, key, given) > 0).then_some(key)
             }),
             // Other rules match a descriptor as it is, so it must be just the customer's key.
             (_, [only]) if only.key == from && only.value.matches(text) => {
@@ -164,6 +164,7 @@ impl Meters<'_> {
     fn earlier_counters<'c>(
         &self,
         rule: &Candidate<'c>,
+        customers: &Customers<'c>,
         entry: Entry<'c>,
         present: Option<Key>,
     ) -> Vec<Counter<'c>> {
@@ -172,7 +173,12 @@ impl Meters<'_> {
             let Some(key) = self.key_of(rule, &given) else {
                 continue;
             };
-            let is_used = Some(key) != present && self.used(&rule.limit, key, None) > 0;
+            let dated = [
+                &given[..],
+                &customers.with_calendar(&rule.limit, entry)[1..],
+            ]
+            .concat();
+            let is_used = Some(key) != present && self.used(&rule.limit, key, &dated) > 0;
             if is_used && all.iter().all(|known| known.key != key) {
                 all.push(Counter {
                     key,
@@ -207,7 +213,7 @@ impl Meters<'_> {
             Customer::Changed(_) => (None, customers.has_had(text, rule.since_s)),
         };
         let earlier = if has_earlier {
-            self.earlier_counters(rule, entry, present)
+            self.earlier_counters(rule, customers, entry, present)
         } else {
             Vec::new()
         };

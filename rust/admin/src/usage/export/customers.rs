@@ -16,6 +16,7 @@ use gabion_rule::policy::yaml::nearest;
 use gabion_rule::{Rule, RuleTable};
 
 use super::bookmark::Bookmark;
+use crate::instance::Limit;
 use crate::service::Response;
 use crate::service::error::{ErrorCode, hint};
 
@@ -206,6 +207,24 @@ impl<'a> Customers<'a> {
     /// The exported lookup, and then the others. Each comes after the column that gives its keys.
     pub(super) fn columns(&self) -> impl DoubleEndedIterator<Item = &Column<'a>> {
         std::iter::once(&self.own).chain(&self.others)
+    }
+
+    /// A customer's key, followed by the date and the zone that it had if it has left the list.
+    pub(super) fn with_calendar<'c>(
+        &'c self,
+        limit: &Limit<'_>,
+        customer: gabion_pipeline::Entry<'c>,
+    ) -> Vec<gabion_pipeline::Entry<'c>> {
+        let mut given = vec![customer];
+        let (_, key) = customer;
+        if !limit.has_calendar() || self.entries.get(key).is_some() {
+            return given;
+        }
+        for column in self.columns().filter(|column| column.from == self.from) {
+            let latest = column.values_of(key, 0).first().copied();
+            given.extend(latest.map(|value| (column.name.as_bytes(), value)));
+        }
+        given
     }
 
     pub(super) fn present(&self) -> impl Iterator<Item = Customer<'_>> {

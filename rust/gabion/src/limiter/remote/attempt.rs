@@ -292,6 +292,7 @@ fn report_response(services: &Services, call: &Call<'_>, conclusion: &Conclusion
     let mut before = Batch::default();
     let select = Selecting::silent(services, request.policy, &admitted);
     select.fill(&mut before, Scan::Indexed, |_, _, _| {});
+    before.find_periods(request, conclusion.decided.now());
     for (counter, ending) in reports(&before, conclusion.batch, request, conclusion.decided) {
         services.owners.report(counter, ending);
     }

@@ -487,7 +487,7 @@ fn every_option_of_the_documents_is_known_to_the_binary() {
     }
 }
 
-const PLANS: &str = "customer,plan\nacme,pro\n";
+const PLANS: &str = "customer,plan,since,zone,quota\nacme,pro,2026-01-31,UTC,\n";
 const PROVIDERS: &str = "network,asn\n203.0.113.0/24,64496\n";
 const PLANS_JSON: &str = r#"{"customers": [{"user": "ann", "plan": "pro"}]}"#;
 

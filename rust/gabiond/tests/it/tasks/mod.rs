@@ -9,4 +9,5 @@ mod history;
 pub(crate) mod manual_bans;
 mod plans;
 mod queues;
+mod quotas;
 mod slots;

@@ -422,6 +422,33 @@ test('no URL has a credential, even if a proxy drops the header for keys', async
   assert.ok(!urls.join().includes(secret), urls.join());
 });
 
+test('support grants calls and corrects usage, once for each id', async (t) => {
+  const member = await startMember(`limits:
+- {name: calls, domain: d, by: user, rate: 3r/y, window: {calendar: year, zone: Asia/Tokyo}}
+`);
+  assert.equal(await member.hit('ann', 4), 429);
+  const page = await open(t, member.address);
+  await search(page, 'ann');
+  for (const [verb, hits, id, done, usage] of [
+    ['Grant', '5', 'T-1', '5 higher', '3 of 8'],
+    ['Grant', '5', 'T-1', 'nothing was changed', '3 of 8'],
+    ['Correct', '-2', 'T-2', '2 lower', '1 of 8'],
+  ]) {
+    await buttonOf(page, '#found', verb).click();
+    await page.fill('#hits', hits);
+    await page.fill('#adjustment-id', id);
+    await page.fill('#reason', MARKUP);
+    await assertAccessible(page);
+    await picture(page, verb);
+    await page.click('#proceed');
+    await shown(page, '#done', done);
+    await shown(page, '#found li', usage);
+  }
+  await shown(page, 'main', 'id T-2');
+  await picture(page, 'adjusted');
+  assert.deepEqual(page.problems, []);
+});
+
 test('pages have addresses that survive a reload, and the back button works', async (t) => {
   const secret = 'example_live_9f8e7d6c5b4a39281706';
   const plans = join(folder, 'plans.csv');
