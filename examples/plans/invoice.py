@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Prints an invoice for each customer who called in the last month.
+"""Prints an invoice for each customer who called in its last finished period.
 
 It runs `gabiond usage`, so GABION_MEMBER and GABION_TOKEN_FILE choose the member.
 """
@@ -17,6 +17,6 @@ if export.returncode != 0:
     sys.exit("no invoices were written")
 for row in json.loads(export.stdout)["usage"]:
     if row["used"] > 0:
-        month = row["period_start"][:7]
+        period = f"{row['period_start']}/{row['period_end']}"
         dollars, cents = divmod(row["used"] * CENTS_PER_CALL, 100)
-        print(f"{month} {row['key']}: {row['used']} calls, ${dollars}.{cents:02}")
+        print(f"{period} {row['key']}: {row['used']} calls, ${dollars}.{cents:02}")

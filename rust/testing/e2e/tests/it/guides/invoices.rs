@@ -1,5 +1,5 @@
-//! The end of the guide to plans: a warning mail, an invoice after the month's end, and billing
-//! cycles.
+//! The end of the guide to plans: a whole product, with warning mails, a grant, an account page and
+//! invoices.
 
 use std::net::SocketAddr;
 use std::process::{Command, Output};
@@ -12,14 +12,12 @@ use gabion_testkit::wait::{PATIENCE, block_on, wait_for};
 use gabion_testkit::{Scratch, ShiftedClock, source_root};
 use serde_json::{Value, json};
 
-use super::envoy_site::Gabiond;
 use super::page::blocks;
 use crate::examples::common::replaced;
 
 blocks! {
-    MONTHLY: "plans", "notify:";
-    CYCLES: "plans", "column: cycle";
-    CYCLE_LIST: "plans", "customer,plan,cycle";
+    PRODUCT: "plans", "notify:";
+    CUSTOMERS: "plans", "customer,plan,since";
 }
 
 /// 2041-01-01T00:00:00Z
@@ -57,7 +55,7 @@ impl Shop {
     fn open(dir: &Scratch, unix_s: u64) -> Shop {
         let logs = Scratch::new();
         let mut command = without_settings(gabiond().unwrap());
-        command.arg("monthly.yaml").current_dir(&dir.0);
+        command.arg("product.yaml").current_dir(&dir.0);
         let clock = ShiftedClock::starting_at(unix_s, &logs.0).unwrap();
         clock.apply(&mut command);
         let (process, ports) = block_on(launch("gabiond", command, &logs.0.join("ports"))).unwrap();
@@ -78,10 +76,10 @@ impl Shop {
         call(self.ports.get("json").unwrap(), customer, hits)
     }
 
-    fn invoice(&self) -> Output {
+    /// Runs a command of the guide, as the user who runs gabiond.
+    fn run(&self, mut command: Command) -> Output {
         let programs = gabiond().unwrap().parent().unwrap().to_owned();
         let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
-        let mut command = python("invoice.py");
         command.env(
             "GABION_MEMBER",
             self.ports.get("admin").unwrap().to_string(),
@@ -89,7 +87,26 @@ impl Shop {
         let state = Scratch::new();
         gabion_testkit::token::plant(&state.0).unwrap();
         command.env("STATE_DIRECTORY", &state.0);
-        command.env("PATH", path).output().unwrap()
+        command.env("PATH", path).current_dir(&state.0);
+        command.output().unwrap()
+    }
+
+    fn print(&self, command: Command) -> String {
+        let output = self.run(command);
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn command(&self, line: &str, reason: &str) -> String {
+        let mut command = without_settings(gabiond().unwrap());
+        command.args(line.split(' ')).args(["--reason", reason]);
+        self.print(command)
+    }
+
+    fn account_page(&self, customer: &str) -> String {
+        let mut command = python("account.py");
+        command.args([customer, "admin-token"]);
+        self.print(command)
     }
 
     fn close(mut self) {
@@ -110,32 +127,53 @@ fn start_mailer(dir: &Scratch) -> Process {
         (":8002", &*format!(":{port}")),
         (":8080", ":0"),
         (":9090", ":0"),
+        // The test spends a quota in one call.
+        ("pro: 100r/s", "pro: 10000r/s"),
     ];
-    dir.file("monthly.yaml", &replaced(MONTHLY.as_written(), &changes));
+    dir.file("product.yaml", &replaced(PRODUCT.as_written(), &changes));
     mailer
 }
 
+fn mails(mailer: &Process) -> Vec<String> {
+    let log = mailer.log();
+    let mails = log.lines().filter_map(|own| own.strip_prefix("mail to "));
+    mails.map(String::from).collect()
+}
+
 #[test]
-fn customers_are_warned_once_and_invoiced_after_the_month() {
+fn customers_are_warned_helped_and_invoiced_by_their_own_dates() {
     let dir = Scratch::new();
     let mailer = start_mailer(&dir);
-    dir.file(
-        "plans.csv",
-        "customer,plan\nacme,pro\nhooli,free\nidle,pro\n",
-    );
+    dir.file("plans.csv", CUSTOMERS.as_written());
 
     let shop = Shop::open(&dir, NEW_YEAR_S - 10 * DAY_S);
     assert!((0..4).all(|_| shop.call("hooli", 1)) && shop.call("acme", 7_999));
     mailer.log_line("mail to hooli: you have used 80% of your 5 calls");
+    let globex = shop.get("/usage?entry=globex&rule=speed");
+    assert_eq!(globex["usage"][0]["limit"], 1_000);
+    assert!(shop.account_page("globex").contains("0 of 2000000 calls"));
     shop.close();
 
     // The member reports hooli's 80% again, and the mailer knows the id.
-    let shop = Shop::open(&dir, NEW_YEAR_S - DAY_S);
+    let shop = Shop::open(&dir, NEW_YEAR_S - 2 * DAY_S);
     assert_eq!([(); 2].map(|()| shop.call("hooli", 1)), [true, false]);
-    assert!(shop.call("acme", 1));
-    dir.replace("plans.csv", "customer,plan\nhooli,free\nidle,pro\n");
+    mailer.log_line("mail to hooli: you have used 100% of your 5 calls");
+    for _ in 0..2 {
+        shop.command("grant calls hooli 20 --id T-1042", "trial <extended>");
+    }
+    assert!(shop.call("hooli", 1) && shop.call("acme", 1));
+    assert_eq!(
+        shop.account_page("hooli"),
+        "<h1>hooli</h1>\n\
+         <p>You have used 6 of 25 calls. Your quota renews at 2041-01-01T00:00:00Z.</p>\n\
+         <p>grant of 20 calls: trial &lt;extended&gt;</p>\n"
+    );
+    dir.replace(
+        "plans.csv",
+        &CUSTOMERS.as_written().replace("hooli", "umbrella"),
+    );
     wait_for("the cancellation", || {
-        shop.get("/snapshot")["lookups"][0]["keys"] == 2
+        shop.get("/usage?rule=calls&entry=umbrella")["usage"][0]["value"] == "free"
     });
     shop.close();
 
@@ -145,65 +183,25 @@ fn customers_are_warned_once_and_invoiced_after_the_month() {
         page["usage"][0]["period_start"] == "2041-01-01T00:00:00Z"
     });
     assert!(shop.call("hooli", 4));
-    let invoices = shop.invoice();
-    assert!(invoices.status.success(), "{invoices:?}");
+    shop.command("correct calls acme -500 --previous --id T-1043", "outage");
     assert_eq!(
-        String::from_utf8(invoices.stdout).unwrap(),
-        "2040-12 hooli: 5 calls, $0.10\n2040-12 acme: 8000 calls, $160.00\n"
+        shop.print(python("invoice.py")),
+        "2040-11-29T23:00:00Z/2040-12-30T23:00:00Z acme: 7500 calls, $150.00\n\
+         2040-12-01T00:00:00Z/2041-01-01T00:00:00Z hooli: 6 calls, $0.12\n"
     );
     let admin = shop.ports.get("admin").unwrap();
     let reset = block_on(post(admin, "/reset?limiter=calls", "")).unwrap();
     assert_eq!(reset.status, 200, "{}", reset.body);
-    let refused = shop.invoice();
+    let refused = shop.run(python("invoice.py"));
     assert!(!refused.status.success() && refused.stdout.is_empty());
     shop.close();
 
-    let mails = || {
-        let log = mailer.log();
-        Vec::from_iter(
-            log.lines()
-                .filter_map(|own| Some(own.strip_prefix("mail to ")?.to_owned())),
-        )
-    };
-    wait_for("the last mail", || mails().len() >= 4);
+    wait_for("the last mail", || mails(&mailer).len() >= 4);
     let expected = [
         "hooli: you have used 80% of your 5 calls",
         "hooli: you have used 100% of your 5 calls",
         "acme: you have used 80% of your 10000 calls",
         "hooli: you have used 80% of your 5 calls",
     ];
-    assert_eq!(mails(), expected);
-}
-
-#[test]
-fn a_new_cycle_starts_a_new_count_and_the_old_one_can_be_read() {
-    let dir = Scratch::new();
-    let list = dir
-        .file("plans.csv", &CYCLE_LIST.text())
-        .display()
-        .to_string();
-    let policy = CYCLES.as_written().replace("plans.csv", &list);
-    let gabiond = Gabiond::start(&(policy + "json_bind: 127.0.0.1:0"));
-    let (json, admin) = (gabiond.port("json"), gabiond.port("admin"));
-    wait_for("the list", || get(admin, "/snapshot")["state"] == "ready");
-    assert_eq!(
-        [9_000, 1_001].map(|hits| call(json, "acme", hits)),
-        [true, false]
-    );
-    assert_eq!(
-        [3, 1].map(|hits| call(json, "stranger", hits)),
-        [true, false]
-    );
-    dir.replace(
-        "plans.csv",
-        &CYCLE_LIST.text().replace("2026-12", "2027-01"),
-    );
-    wait_for("the new cycle", || call(json, "acme", 1_001));
-    let ended = get(
-        admin,
-        "/usage?rule=calls&entry=customer=acme&entry=cycle=2026-12-14",
-    );
-    assert_eq!(ended["complete"], true);
-    assert_eq!(ended["usage"][0]["used"], 9_000);
-    assert_eq!(get(admin, "/usage?lookup=plan")["usage"][0]["used"], 1_001);
+    assert_eq!(mails(&mailer), expected);
 }

@@ -21,7 +21,7 @@ use crate::examples::common::replaced;
 use crate::module::proxy::Backend;
 
 blocks! {
-    POLICY: "plans", "limit_from";
+    POLICY: "plans", "limit_from: plan";
     LIST: "plans", "acme,pro\n";
     TWO_PLANS: "plans", "{pro: 1000r/d}";
     GABIOND: "plans", "9090\nrules_file";
