@@ -18,7 +18,8 @@ use super::policy::Rule;
 use super::scenario::{Member, Scenario, Step, word};
 
 /// Options that the generator leaves out, and why.
-const NOT_DRAWN: [(&str, &str); 6] = [
+const NOT_DRAWN: [(&str, &str); 7] = [
+    ("status", "the stories about billing have it"),
     ("name", "every rule has one"),
     ("domain", "every rule has one"),
     (
@@ -88,7 +89,9 @@ fn every_admin_write_is_drawn() {
     let posts = ROUTES
         .iter()
         .filter(|spec| spec.method == Method::Post && !spec.needs_runtime);
-    let posts = Vec::from_iter(posts.map(|spec| spec.route));
+    let mut posts = Vec::from_iter(posts.map(|spec| spec.route));
+    // The stories about billing draw these.
+    posts.retain(|route| ![Route::Grant, Route::Correct].contains(route));
     assert_eq!(posts, WRITES.map(|(route, _)| route));
     let steps = drawn().into_iter().flat_map(|scenario| scenario.steps);
     let done = BTreeSet::from_iter(steps.filter_map(|step| operation_of(&step)));

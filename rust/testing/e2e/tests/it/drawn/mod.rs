@@ -22,6 +22,7 @@
 //! - Date: often the last day of a month or a week. Half of the runs start 30 minutes before
 //!   midnight, and a step runs the cluster through midnight.
 //!
+//! `billing` draws calendars, `status`, grants and corrections, over several periods.
 //! The operations test covers token buckets that refill, refunds, `stream`, paused members and
 //! nginx's binary upgrade, and `module/updates.rs` covers several Envoy filters. Queues on
 //! `gabion_limit_conn` and at the target of a redirect are not drawn.
@@ -48,6 +49,7 @@
 //! - Each request of the load during a reload counts once, under a window and a token bucket.
 //! - A member that is cut off reports a bound that covers the excess, and its console names a peer.
 
+mod billing;
 mod call;
 mod completeness;
 mod coverage;

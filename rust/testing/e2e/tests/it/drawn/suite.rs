@@ -7,11 +7,11 @@ use std::time::Duration;
 use gabion_testkit::wait::PATIENCE;
 
 use super::coverage::Coverage;
-use super::draw;
 use super::ideal::Ideal;
 use super::run::{Finding, run};
 use super::scenario::Scenario;
 use super::shrink::Shrinker;
+use super::{billing, draw};
 
 /// Scenarios mostly wait, so several run at once.
 const AT_ONCE: usize = 3;
@@ -110,6 +110,13 @@ fn every_pair_agrees_with_the_ideal_limiter() {
         check(&format!("seed {seed}"), &scenario)
     });
     println!("{covered}");
+}
+
+/// Each unit of the calendar meets each proxy once.
+#[test]
+#[ignore = "run by tools/oracle"]
+fn every_calendar_agrees_with_the_books() {
+    check_each(Vec::from_iter(1..15), billing::check);
 }
 
 /// Runs the seeds and the files in `ORACLE_RUN`.

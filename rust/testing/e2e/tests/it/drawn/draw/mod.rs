@@ -1,5 +1,6 @@
 //! Draws a scenario from a seed: its date, members, policy, nginx site and steps.
 
+pub(super) mod billing;
 pub(super) mod defaults;
 pub(super) mod rules;
 pub(super) mod steps;

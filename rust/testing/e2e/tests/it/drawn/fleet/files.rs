@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use gabion_testkit::envoy_config::ANY_PORT;
 use serde_json::{Map, Value, json};
 
+use crate::drawn::billing::books;
 use crate::drawn::ideal::Ideal;
 use crate::drawn::policy::{Customer, EDGE, Entry, FLAG, Layout, PROXY, Policy, Rule, Source};
 use crate::drawn::scenario::Member;
@@ -186,6 +187,13 @@ pub(in crate::drawn) fn policy(
         let values = Map::from_iter(policy.blocked.iter().map(|own| (own.clone(), "1".into())));
         attributes["blocked"] =
             json!({"lookup": {"from": "client", "networks": true, "values": values}});
+    }
+    if let Some(books) = &ideal.books {
+        limits.push(books.rule());
+        let lookup = json!({"from": "user", "file": books::LIST, "copy_dir": dir.join("kept")});
+        for name in ["since", "zone"] {
+            attributes[name] = json!({"lookup": lookup});
+        }
     }
     let default = match (policy.flag_is_boolean, policy.flag_is_on) {
         (true, is_on) => json!(is_on),

@@ -18,6 +18,7 @@ use gabion_testkit::wait::{PATIENCE, block_on, poll};
 use gabion_testkit::{Scratch, ShiftedClock, Webhook, port};
 use serde_json::{Value, json};
 
+use super::billing::books;
 use super::ideal::Ideal;
 use super::scenario::{Member, Port, Request, Scenario, Step, word};
 use crate::whole::backend::Backend;
@@ -279,6 +280,9 @@ impl Fleet {
         let list = files::list(ideal);
         for node in self.nodes.values() {
             node.dir.replace(files::LIST, &list);
+            if let Some(books) = &ideal.books {
+                node.dir.replace(books::LIST, &books.list());
+            }
         }
         *self.list_server.text.lock().unwrap() = list;
     }

@@ -123,6 +123,8 @@ pub(super) struct Ideal {
     pub(super) removed: Vec<Rule>,
     pub(super) site: Site,
     pub(super) customers: Customers,
+    /// The further rule and list of a story about billing.
+    pub(super) books: Option<super::billing::books::Books>,
     /// Those who have ever been in the list.
     pub(super) billed: BTreeSet<String>,
     pub(super) departures: BTreeMap<String, Departure>,
@@ -172,6 +174,7 @@ impl Ideal {
             removed: Vec::new(),
             site: setup.site.clone(),
             customers: setup.customers.clone(),
+            books: None,
             billed: setup.customers.keys().cloned().collect(),
             departures: BTreeMap::new(),
             has_reset_a_rule: false,
