@@ -30,7 +30,8 @@ pub(super) struct Debt {
     /// If a change of rate became known late, the debt that a replay gives without that change. The
     /// row may have been raised to it.
     outdated_ticks: Option<u64>,
-    /// Whether the history has hits that this member's clock has not reached.
+    /// Whether the history has hits that this member's clock has not reached. After a step back of
+    /// that clock, the row's debt includes them, and peers would add them to a checkpoint again.
     has_later_hits: bool,
 }
 
@@ -67,10 +68,9 @@ impl Buckets {
         own_row: bool,
         may_lower: bool,
     ) {
-        let Some(&bucket) = self.rules.get(&rule) else {
+        let Some(bucket @ Bucket { plan, series, long }) = self.rules.get(&rule).copied() else {
             return;
         };
-        let Bucket { plan, series, long } = bucket;
         if is_marker(key) {
             self.rates.refresh(m, rule, bucket.widest());
             self.needs_rescan |= self.rates.take_change();
@@ -89,8 +89,6 @@ impl Buckets {
         } = self.debt(m, &bucket, rule, key);
         let replay = bucket.replay(&refill, now);
         let has_refunds = !self.refunds.is_empty();
-        // After a step back of the clock, the row's debt includes such hits. Peers would add them
-        // to a checkpoint a second time.
         let own_row = own_row && !has_refunds && !has_later_hits;
         let announced = |key, at| self.announced(m, rule, key, at);
         let tolerance = bucket.tolerance_ticks();
