@@ -131,12 +131,14 @@ fn bad_date(text: &str) -> RuleError {
 fn parse_date(text: &str, zone: Zone) -> Option<Date> {
     const DATE_BYTES: usize = "2027-01-31".len();
     let text = text.trim();
-    if text.len() > DATE_BYTES
-        && let Ok(time) = text.parse::<Timestamp>()
-    {
-        return Some(zone.rules().to_datetime(time).date());
-    }
-    text.parse().ok()
+    let time = match text.len() {
+        ..DATE_BYTES => None,
+        // A Unix time has as many digits from 2001 to 2286.
+        DATE_BYTES => (text.parse().ok()).and_then(|unix_s| Timestamp::from_second(unix_s).ok()),
+        _ => text.parse().ok(),
+    };
+    time.map(|time| zone.rules().to_datetime(time).date())
+        .or_else(|| text.parse().ok())
 }
 
 impl Calendar {

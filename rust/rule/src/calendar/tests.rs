@@ -59,6 +59,7 @@ fn an_unreadable_value_gives_way_to_the_rules_own_window() {
     let table = RuleTable::build(vec![rule(options)]).unwrap();
     for (since, tz, expected, faults) in [
         ("2026-03-20", "Asia/Dubai", "2026-12-19T20 2027-01-19T20", 0),
+        ("1774000000", "", "2026-12-20T00 2027-01-20T00", 0),
         (" 2026-03-20 09:30:00", "", "2026-12-20T00 2027-01-20T00", 0),
         ("20/03/2026", "Asia/Dubai", "2026-12-31T20 2027-01-31T20", 1),
         ("2026-02-30", "Mars/Base", "2027-01-01T00 2027-02-01T00", 2),

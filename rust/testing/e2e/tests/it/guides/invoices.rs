@@ -144,7 +144,7 @@ fn mails(mailer: &Process) -> Vec<String> {
 fn customers_are_warned_helped_and_invoiced_by_their_own_dates() {
     let dir = Scratch::new();
     let mailer = start_mailer(&dir);
-    dir.file("plans.csv", CUSTOMERS.as_written());
+    dir.file("plans.csv", &CUSTOMERS.as_written());
 
     let shop = Shop::open(&dir, NEW_YEAR_S - 10 * DAY_S);
     assert!((0..4).all(|_| shop.call("hooli", 1)) && shop.call("acme", 7_999));
