@@ -24,8 +24,8 @@ const OF_ENVOY: [Record; 3] = [
 ];
 
 const OF_NGINX: [Record; 5] = [
-    ("added by the site, no headers", 5_480.0, Some(605.0)),
-    ("added by the site", 6_860.0, Some(695.0)),
+    ("added by the site, no headers", 5_480.0, Some(660.0)),
+    ("added by the site", 6_860.0, Some(760.0)),
     (
         "added by the site, no headers, keys returned",
         5_480.0,
