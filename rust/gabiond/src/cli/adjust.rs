@@ -31,11 +31,11 @@ pub(super) struct Adjust {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Correct {
-    #[command(flatten)]
-    adjust: Adjust,
     /// Correct the last complete period, instead of the running one.
     #[arg(long)]
     previous: bool,
+    #[command(flatten)]
+    adjust: Adjust,
 }
 
 impl Adjust {

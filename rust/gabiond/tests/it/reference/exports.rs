@@ -194,7 +194,7 @@ fn a_member_without_gossip_exports_the_month_of_its_first_start() {
     ended_with(&output, 0).assert_contains("counting began at 2040-02-29T23:59");
     let row = format!(
         "\"acme\",\"pro\",\"d\",\"calls\",{},1000000,{},,,,,\
-         2040-02-01T00:00:00Z,2040-03-01T00:00:00Z\r\n",
+         2040-02-01T00:00:00Z,2040-03-01T00:00:00Z,0,0,\r\n",
         february["acme"],
         1_000_000 - february["acme"]
     );

@@ -38,12 +38,14 @@ const STARTS: [&str; 9] = [
     "POST ",
 ];
 /// gabiond's subcommands.
-const COMMANDS: [&str; 17] = [
+const COMMANDS: [&str; 19] = [
     "demo",
     "init",
     "console",
     "ban",
     "exempt",
+    "grant",
+    "correct",
     "usage",
     "denied",
     "keygen",
@@ -275,6 +277,7 @@ impl World {
             "usage" if form.contains("--previous") => words[1] = "never_reset".to_owned(),
             "console" if words.len() > 1 => words.truncate(1), // its example names an nginx
             "console" | "top" | "explain" | "denied" | "ban" | "exempt" | "usage" => {}
+            "grant" | "correct" => {}
             "reset" => {
                 // If a call without an address were sampled, the ban of a network would be refused.
                 self.member.hit("api user=alice remote_address=192.0.2.9");
@@ -357,6 +360,15 @@ impl World {
             ("limiter=L", "limiter=ip"),
             ("override:UNIT", "override:minute"),
             ("requests=N", "requests=3"),
+            ("hits=N", "hits=3"),
+            (
+                "id=ID",
+                if path.starts_with("/grant") {
+                    "id=1"
+                } else {
+                    "id=2"
+                },
+            ),
             ("domain=D", "domain=edge"),
             ("KEY=VALUE", "ip=1.2.3.4"),
         ]

@@ -248,7 +248,7 @@ fn usage_is_read_without_charging() {
     let at = member.admin.to_string();
     let usage = |arguments: &[&str]| stdout(&[&["usage", "--member", &at], arguments].concat());
     let csv = usage(&["--lookup", "plan", "--csv"]);
-    let rows = Vec::from_iter(csv.lines().map(|row| row.rsplitn(4, ',').last().unwrap()));
+    let rows = Vec::from_iter(csv.lines().map(|row| row.rsplitn(7, ',').last().unwrap()));
     assert_eq!(
         rows,
         [

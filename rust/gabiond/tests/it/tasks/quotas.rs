@@ -151,7 +151,7 @@ fn a_wrong_command_changes_nothing() {
 }
 
 #[test]
-#[ignore = "sends 4,097 commands"]
+#[ignore = "sends 4,097 commands: ./tools/suite plans"]
 fn the_number_of_adjustments_is_bounded() {
     let member = start();
     let grant = |id| format!("/grant?rule=daily&entry=k{id}&hits=1&id={id}&reason=r");

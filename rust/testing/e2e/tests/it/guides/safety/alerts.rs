@@ -160,7 +160,10 @@ fn firing(scrapes: &[[BTreeMap<String, f64>; 2]], dir: &Scratch) -> Option<Strin
 fn run(settings: &Settings) -> (Vec<[BTreeMap<String, f64>; 2]>, Scratch) {
     let dir = settings.source.directory();
     dir.file("blocked.txt", "203.0.113.0/24\n");
-    dir.file("plans.csv", "customer,plan,cycle\nacme,pro,2026-12-14\n");
+    dir.file(
+        "plans.csv",
+        "customer,plan,since,zone,quota\nacme,pro,2026-01-31,UTC,\n",
+    );
     let mut policy = policy_of(settings, &dir);
     for rule in policy["limits"].as_array_mut().unwrap() {
         // No call here releases its slot.

@@ -95,7 +95,7 @@ impl Source {
             ("plans.txt", "ann 5r/m\n".to_owned()),
             (
                 "plans.csv",
-                "customer,plan,cycle\nacme,pro,2026-12-14\n".to_owned(),
+                "customer,plan,since,zone,quota\nacme,pro,2026-01-31,UTC,\n".to_owned(),
             ),
             ("login.yaml", example("login/login.yaml")),
             ("form.yaml", example("login/form.yaml")),
