@@ -45,7 +45,8 @@ def on_denied(request, decision):
     if request.headers.get("x-hook"):
         return HttpResponse(decision.rule, status=402)
     # Django itself has no handler for this status.
-    return None if IS_REST or decision.body else JsonResponse({"handled": True}, status=429)
+    is_handled = decision.status == 429 and not IS_REST and not decision.body
+    return JsonResponse({"handled": True}, status=429) if is_handled else None
 
 
 def handle_error(error, context):
