@@ -9,7 +9,7 @@
 use std::ops::Range;
 
 use gabion_admit::{Outcome, Verdict};
-use gabion_rule::calendar::{Anchor, Day};
+use gabion_rule::calendar::{Anchor, Day, Unit};
 use gabion_rule::own_limits::rows;
 use gabion_rule::{ClusterTime, Counted, Key, Mode, RuleIdx};
 use gabion_table::{Charge, Mem, Table};
@@ -156,7 +156,16 @@ impl<M: Mem> Account<'_, M> {
         }
         let mut heirs = [last.clone(), self.before(last)].into_iter();
         let heir = heirs.find(|heir| self.continues(heir.start, day));
-        heir.map_or_else(|| self.nominal_end(day), |heir| heir.end)
+        heir.map_or_else(|| self.end_under_former_date(day), |heir| heir.end)
+    }
+
+    /// A period that starts at the end of a short month can have had one of several dates, such as
+    /// 28 or 29 February. The first day of the next counter tells which.
+    fn end_under_former_date(&self, day: Day) -> Day {
+        let nominal = self.nominal_end(day);
+        let latest = nominal.saturating_add(Day::from(self.anchor.unit == Unit::Year));
+        let mut ends = nominal.saturating_sub(3)..=latest;
+        ends.find(|end| self.is_used(*end)).unwrap_or(nominal)
     }
 }
 

@@ -116,7 +116,7 @@ fn every_pair_agrees_with_the_ideal_limiter() {
 #[test]
 #[ignore = "run by tools/oracle"]
 fn every_calendar_agrees_with_the_books() {
-    check_each(Vec::from_iter(1..15), billing::check);
+    check_each(Vec::from_iter(0..15), billing::check);
 }
 
 /// Runs the seeds and the files in `ORACLE_RUN`.

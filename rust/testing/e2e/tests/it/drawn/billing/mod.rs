@@ -296,7 +296,8 @@ pub(super) fn check(seed: u64) -> Result<(), String> {
     })
 }
 
+/// In this seed, a customer who signed up on a leap day changes its date.
 #[test]
 fn a_drawn_product_agrees_with_its_books() {
-    check(0).unwrap_or_else(|difference| panic!("{difference}"));
+    check(13).unwrap_or_else(|difference| panic!("{difference}"));
 }
