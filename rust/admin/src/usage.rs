@@ -210,7 +210,9 @@ impl<'a> Meters<'a> {
         };
         let granted = period.map_or(0, |period| limit.totals(key, period.number).granted);
         let most = quota.map(|quota| quota.most.saturating_add(granted));
-        if let Some(period) = period.filter(|_| limit.has_calendar()) {
+        if limit.has_calendar()
+            && let Some(period) = period
+        {
             self.cover(limit, &period.span);
         }
         KeyUsage {

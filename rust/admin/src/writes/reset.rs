@@ -88,7 +88,10 @@ fn note_reset(admin: &dyn Admin, target: &Target<'_>) {
         };
         let is_named = [&*rule.limiter, masked_limiter(rule)].contains(&target.limiter);
         let is_reset = is_named && target.domain.is_none_or(|domain| domain == rule.domain);
-        if is_reset && let Some(plan) = table.plan(at).filter(|_| limit.has_calendar()) {
+        if is_reset
+            && limit.has_calendar()
+            && let Some(plan) = table.plan(at)
+        {
             table.note_loss(at, Loss::Reset, plan.epoch_of(now), now);
         } else if is_reset && let Some(periods) = limit.periods() {
             let previous = periods.at(now).saturating_sub(1);

@@ -245,8 +245,11 @@ impl Meters<'_> {
         let mut all = Vec::new();
         table.each_key(at, u64::MAX, |key| {
             if limit.has_calendar() {
-                let hits = self.usage_of_period(limit, key);
-                all.extend(hits.filter(|_| seen.insert(key.a)));
+                if let Some(hits) = self.usage_of_period(limit, key)
+                    && seen.insert(key.a)
+                {
+                    all.push(hits);
+                }
                 return;
             }
             let is_refund =

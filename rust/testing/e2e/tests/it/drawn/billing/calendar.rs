@@ -57,7 +57,9 @@ pub(in crate::drawn) fn date_text(day: u64) -> String {
 }
 
 pub(in crate::drawn) fn time_text(unix_s: u64) -> String {
-    let (day, hour, minute) = (unix_s / DAY_S, unix_s / 3_600 % 24, unix_s / 60 % 60);
+    let day = unix_s / DAY_S;
+    let hour = unix_s / 3_600 % 24;
+    let minute = unix_s / 60 % 60;
     format!("{}T{hour:02}:{minute:02}:00Z", date_text(day))
 }
 

@@ -291,7 +291,8 @@ pub(super) fn check(seed: u64) -> Result<(), String> {
     });
     result.map_err(|difference| {
         let logs = String::from_iter(run.fleet.nodes.values().map(fleet::Node::log));
-        let (steps, books) = (&story.steps[..taken], &run.ideal.books);
+        let steps = &story.steps[..taken];
+        let books = &run.ideal.books;
         format!("{logs}\n{steps:?}\n{books:?}\n# billing seed {seed}: {difference}")
     })
 }

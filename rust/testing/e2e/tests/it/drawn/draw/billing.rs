@@ -33,7 +33,7 @@ fn customer(dice: &mut Dice, has_calendar: bool) -> Customer {
     let zones = [Zone::Berlin, Zone::NewYork, Zone::Kolkata, Zone::Utc];
     let zone = dice.pick(&zones);
     Customer {
-        since: since.filter(|_| has_calendar),
+        since: if has_calendar { since } else { None },
         zone: if has_calendar { zone } else { Zone::Utc },
         bills: Vec::new(),
     }
@@ -77,9 +77,11 @@ impl Author {
     fn round(&mut self) {
         for kind in [Kind::Grant, Kind::Correction, Kind::LateCorrection] {
             let command = self.command(kind);
-            let (before, after) = (self.dice.below(4), self.dice.below(4));
+            let before = self.dice.below(4);
+            let after = self.dice.below(4);
             self.calls(command.customer, before);
-            let (at, customer) = (self.member(), command.customer);
+            let at = self.member();
+            let customer = command.customer;
             self.steps.push(Step::Adjust { at, command });
             self.calls(customer, after);
         }
